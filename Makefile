@@ -6,7 +6,7 @@ SHELL := /bin/sh
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
-AS_ROOT := tools/as-root.sh
+AS_ROOT := .ci/as-root.sh
 LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --annotation-style line \
 	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
@@ -29,37 +29,37 @@ help: ## List the targets
 	@echo '  PROFILE=...   profile for lab-up (default: aws-calico)       make lab-up PROFILE=azure-cilium'
 
 setup: ## Install missing system tools (apt) and Python packages (.venv)
-	@tools/setup.sh --test
+	@.ci/setup.sh --test
 
 # The recording has violations, so exit code 1 is the expected one.
 demo: ## Write the reports for a recording of a broken mesh; needs neither Linux nor root
-	@tools/setup.sh --no-lab
+	@.ci/setup.sh --no-lab
 	@$(PYTHON_BIN) -m meshproof demo $(ARGS) || [ $$? = 1 ]
 
 verify: ## Verify ENV and write reports; fails unless the gate passes (docs/reference/gate.md)
-	@tools/setup.sh $(if $(IS_LAB),,--no-lab)
+	@.ci/setup.sh $(if $(IS_LAB),,--no-lab)
 	@$(if $(IS_LAB),$(AS_ROOT)) $(PYTEST) suites/ -n auto --env '$(ENV)' $(ARGS)
 
 verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD requirements count too
-	@tools/setup.sh
+	@.ci/setup.sh
 	@for profile in aws-calico azure-cilium kubeadm kubeadm-operator; do \
 		$(AS_ROOT) $(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all --accept-quorum-loss all $(ARGS) || exit; \
 	done
 
 test: ## Run the project's tests, which include a sample of the faults
-	@tools/setup.sh --test
+	@.ci/setup.sh --test
 	@$(AS_ROOT) --if-possible $(PYTEST) $(TESTS) -n auto -m 'not slow' $(ARGS)
 
 test-slow: ## Run the long lab tests, which do not fit in CI's 25 minutes
-	@tools/setup.sh --test
+	@.ci/setup.sh --test
 	@$(AS_ROOT) $(PYTEST) tests/lab -m slow $(ARGS)
 
 test-clouds: ## Test provisioning: real boto3 and az against doubles, then end to end on lab nodes
-	@tools/setup.sh --test
-	@tools/test-clouds.sh $(ARGS)
+	@.ci/setup.sh --test
+	@.ci/test-clouds.sh $(ARGS)
 
 check: docs ## Lint, format, types, import directions and the manual
-	@tools/setup.sh --dev
+	@.ci/setup.sh --dev
 	@.venv/bin/ruff check .
 	@.venv/bin/ruff format --check .
 	@.venv/bin/mypy
@@ -67,35 +67,35 @@ check: docs ## Lint, format, types, import directions and the manual
 	@.venv/bin/deptry .
 
 docs: ## Build the manual in site/; a broken link or anchor is an error
-	@tools/setup.sh --dev
+	@.ci/setup.sh --dev
 	@NO_MKDOCS_2_WARNING=1 $(PYTHON_BIN) -m mkdocs build
 
 prove: ## Inject every fault in the catalogue and verify that it is detected (reports/proof.md)
-	@tools/setup.sh --test
-	@$(AS_ROOT) $(PYTHON_BIN) tools/prove.py $(ARGS)
+	@.ci/setup.sh --test
+	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.prove $(ARGS)
 
 sweep: ## Fail each API and exec request in turn and verify that no verdict flips (reports/sweep.json)
-	@tools/setup.sh --test
-	@$(AS_ROOT) $(PYTHON_BIN) -m tools.sweep $(ARGS)
+	@.ci/setup.sh --test
+	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.sweep $(ARGS)
 
 bench: ## Measure speed and memory side by side with the baseline commit (reports/bench.json)
-	@tools/setup.sh --test
-	@$(AS_ROOT) $(PYTHON_BIN) -m tools.bench $(ARGS)
+	@.ci/setup.sh --test
+	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.bench $(ARGS)
 
 lab-up: ## Start the lab NAME and leave it running
-	@tools/setup.sh
+	@.ci/setup.sh
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof lab up 'lab:$(PROFILE)' --name '$(NAME)' $(ARGS)
 
 lab-down: ## Stop and delete the lab NAME
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof lab down '$(NAME)'
 
 schema: ## Regenerate the JSON schemas of the environment file and compliance.json in docs/reference
-	@tools/setup.sh --dev
-	@$(PYTHON_BIN) -m provision.environment.schema
-	@$(PYTHON_BIN) -m reporting.model
+	@.ci/setup.sh --dev
+	@$(PYTHON_BIN) -m meshproof.provision.environment.schema
+	@$(PYTHON_BIN) -m meshproof.reporting.model
 
 lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"
-	@test -x .venv/bin/uv || tools/setup.sh --dev
+	@test -x .venv/bin/uv || .ci/setup.sh --dev
 	@$(LOCK) --extra aws --extra capture --extra lab -o requirements.txt
 	@$(LOCK) --all-extras --constraint requirements.txt --no-annotate -o requirements-dev.txt
 

@@ -8,7 +8,7 @@ theme:
   font: false
   features: [content.code.copy, navigation.sections]
 
-hooks: [tools/mkdocs_hooks.py]
+hooks: [.ci/mkdocs_hooks.py]
 
 markdown_extensions:
   - attr_list

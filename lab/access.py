@@ -10,18 +10,18 @@ from functools import cached_property
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from analysis.core.fleet import VantageKind, VantagePoint
-from analysis.core.suggestions import did_you_mean
-from lab.kube.reader import AdminReader, UnreadableError
-from lab.runtime.host import search_path
-from lab.runtime.namespace_exec import command_at
-from lab.state import Lab
-from lab.topology import ADMIN_ADDRESS, INTERNET, UNAUTHORIZED_ADDRESS, LabRegion, LabTopology
-from provision.errors import ProvisionError
+from meshproof.lab.kube.reader import AdminReader, UnreadableError
+from meshproof.lab.runtime.host import search_path
+from meshproof.lab.runtime.namespace_exec import command_at
+from meshproof.lab.state import Lab
+from meshproof.lab.topology import ADMIN_ADDRESS, INTERNET, UNAUTHORIZED_ADDRESS, LabRegion, LabTopology
+from meshproof.model.fleet import VantageKind, VantagePoint
+from meshproof.model.suggestions import did_you_mean
+from meshproof.provision.errors import ProvisionError
 
 ROUTER = "vpc"
 
-_PROJECT = Path(__file__).parents[1]
+_PROJECT = Path(__file__).parents[2]
 
 
 @dataclass(frozen=True)

@@ -18,26 +18,26 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from analysis.facts import COCKROACHDB, POSTGRESQL
-from lab.cluster.profiles import profile_of
-from lab.database import certificates as database_certificates
-from lab.kube.pki import create_cluster_pki, write_kubeconfig
-from lab.kubeadm.settings import InstallStage, KubeadmSettings
-from lab.runtime import cgroups
-from lab.runtime.host import NAMESPACES, check_host, search_path
-from lab.runtime.identities import ADMIN, VERIFIER
-from lab.runtime.paths import LabFolder
-from lab.runtime.stages import Stage, milestones
-from lab.runtime.supervisor import DETACH, ContainerConfig
-from lab.state import Lab, LabState, write_state
-from lab.topology import LabTopology, with_real_cni
-from provision.errors import ProvisionError
-from provision.files import write_secret
-from provision.lab_options import KUBEADM_OPERATOR
-from provision.process import Process
+from meshproof.lab.cluster.profiles import profile_of
+from meshproof.lab.database import certificates as database_certificates
+from meshproof.lab.kube.pki import create_cluster_pki, write_kubeconfig
+from meshproof.lab.kubeadm.settings import InstallStage, KubeadmSettings
+from meshproof.lab.runtime import cgroups
+from meshproof.lab.runtime.host import NAMESPACES, check_host, search_path
+from meshproof.lab.runtime.identities import ADMIN, VERIFIER
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.stages import Stage, milestones
+from meshproof.lab.runtime.supervisor import DETACH, ContainerConfig
+from meshproof.lab.state import Lab, LabState, write_state
+from meshproof.lab.topology import LabTopology, with_real_cni
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.files import write_secret
+from meshproof.provision.lab_options import KUBEADM_OPERATOR
+from meshproof.provision.process import Process
 
 if TYPE_CHECKING:
-    from provision.progress import Progress
+    from meshproof.provision.progress import Progress
 
 START_TIMEOUT = timedelta(minutes=15)
 """Longer than the lab's internal timeouts, which produce more specific errors."""
@@ -45,7 +45,7 @@ START_TIMEOUT = timedelta(minutes=15)
 _LOOPBACK = "127.0.0.1"
 _POLL_INTERVAL_MS = 20
 _BACKLOG = 256
-_PROJECT = Path(__file__).parents[1]
+_PROJECT = Path(__file__).parents[2]
 _STAGE_MESSAGES = {
     Stage.FABRIC: "booting the nodes, then kubeadm init and join",
     Stage.API: "Kubernetes is up, waiting for the mesh, pods and DNS",
@@ -74,7 +74,7 @@ def launch(
         LabUnavailableError: this host cannot run labs.
         ProvisionError: the container could not be started.
     """
-    from lab.kubeadm import images, rootfs  # lazy: commands that start no lab do not need these slow imports
+    from meshproof.lab.kubeadm import images, rootfs  # lazy: commands that start no lab do not need these slow imports
 
     check_host()
     directory = images.user_directory()
@@ -199,8 +199,8 @@ def _write_credentials(folder: LabFolder, topology: LabTopology) -> None:
 
 
 def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
-    from provision.environment.model import Environment  # pydantic: imported while the container starts
-    from provision.environment.sections.provider import LabSettings
+    from meshproof.provision.environment.model import Environment  # pydantic: imported while the container starts
+    from meshproof.provision.environment.sections.provider import LabSettings
 
     environment = Environment.from_plan(
         topology.plan,
@@ -222,7 +222,7 @@ def _start_container(folder: LabFolder, listeners: tuple[int, ...], launched_at:
     config = ContainerConfig(folder.path, launched_at, reader, listeners)
     with (folder.logs / "container.log").open("ab") as log:
         process = subprocess.Popen(
-            ["unshare", *NAMESPACES, sys.executable, "-m", "lab.kubeadm.container", config.to_json()],
+            ["unshare", *NAMESPACES, sys.executable, "-m", "meshproof.lab.kubeadm.container", config.to_json()],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
@@ -260,7 +260,7 @@ def database_engine(profile: str) -> str:
     """
     if profile == KUBEADM_OPERATOR:
         return POSTGRESQL
-    from lab.kubeadm import addons
+    from meshproof.lab.kubeadm import addons
 
     return COCKROACHDB if addons.is_provided(addons.COCKROACHDB) else POSTGRESQL
 
@@ -269,6 +269,6 @@ def select_cni(topology: LabTopology) -> LabTopology:
     """Return the topology with the real CNI if the user's image directory has it. Raises as `database_engine`."""
     if not topology.simulated_cni:
         return topology
-    from lab.kubeadm import addons
+    from meshproof.lab.kubeadm import addons
 
     return with_real_cni(topology) if addons.is_provided(addons.CNIS[topology.cni]) else topology

@@ -15,19 +15,19 @@ from functools import partial
 from pathlib import Path
 from typing import ClassVar
 
-from analysis.core.fleet import Fleet, OutageMode
-from analysis.facts.outage import PodTermination
-from analysis.formation.members import database_of
-from lab.access import LabAccess, environment, python_module
-from lab.kubeadm.power import power_off, power_on
-from lab.runtime import netns
-from lab.runtime.paths import RUNTIME_DIR, LabFolder
-from lab.state import Lab, read_lab
-from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, INTERNET, LabRegion
-from provision.errors import ProvisionError
-from provision.outages import OutageError, OutageRequest
-from provision.outages.journaled import OutagePlanner, OutageSteps
-from provision.outages.kubernetes import KubernetesOutages
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.access import LabAccess, environment, python_module
+from meshproof.lab.kubeadm.power import power_off, power_on
+from meshproof.lab.runtime import netns
+from meshproof.lab.runtime.paths import RUNTIME_DIR, LabFolder
+from meshproof.lab.state import Lab, read_lab
+from meshproof.lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, INTERNET, LabRegion
+from meshproof.model.facts.outage import PodTermination
+from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
+from meshproof.provision.outages.kubernetes import KubernetesOutages
 
 TABLE = "inet outage"
 """The nftables table that holds an outage's rules in each affected namespace."""
@@ -38,7 +38,7 @@ TIMER = "outage-timer"
 SCRIPT_TIMEOUT = timedelta(seconds=30)
 
 _TIMER_FILE = RUNTIME_DIR / TIMER
-_SIGNALS_MODULE = "lab.runtime.signals"
+_SIGNALS_MODULE = "meshproof.lab.runtime.signals"
 _DELETE_TABLE = f"nft delete table {TABLE} 2> /dev/null || ! nft list table {TABLE} 2> /dev/null"
 _RAW_PRIORITY = -300
 

@@ -15,13 +15,13 @@ from pathlib import Path
 
 from filelock import FileLock
 
-from analysis.core.suggestions import did_you_mean
-from lab.runtime import cgroups
-from lab.runtime.paths import LabFolder
-from lab.runtime.stages import Stage, milestones
-from provision.errors import ProvisionError
-from provision.files import labs_root
-from provision.process import Process
+from meshproof.lab.runtime import cgroups
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.stages import Stage, milestones
+from meshproof.model.suggestions import did_you_mean
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.files import labs_root
+from meshproof.provision.process import Process
 
 STARTING = "starting"
 DEAD = "dead"

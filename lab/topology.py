@@ -13,7 +13,9 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import combinations
 from typing import Any, Protocol
 
-from analysis.core.plan import (
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.model.plan import (
     CLIENT,
     DATABASE,
     REFLECTOR_LABEL,
@@ -30,9 +32,7 @@ from analysis.core.plan import (
     UnderlayPlan,
     Waiver,
 )
-from analysis.facts import COCKROACHDB, POSTGRESQL
-from analysis.formation.members import WORKLOADS_DATABASE
-from provision.lab_options import (
+from meshproof.provision.lab_options import (
     AWS_CALICO,
     AZURE_CILIUM,
     KUBEADM,

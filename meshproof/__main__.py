@@ -2,6 +2,6 @@
 
 import sys
 
-from meshproof.cli import main
+from meshproof.cli.main import main
 
 sys.exit(main())

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from analysis.core.plan import CLUSTER_DOMAIN
+from meshproof.model.plan import CLUSTER_DOMAIN
 
 FIRST_NODE = 10
 """Offset of the first node in its subnet. AWS and Azure reserve offsets 0 to 3."""

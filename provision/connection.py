@@ -1,4 +1,4 @@
-"""Open a `kube.cluster.Cluster` for provisioning, with its errors explained as `ProvisionError`."""
+"""Open a `meshproof.kube.cluster.Cluster` for provisioning, with its errors explained as `ProvisionError`."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from contextlib import closing, contextmanager
 from http import HTTPStatus
 from http.client import responses
 
-from analysis.core.fleet import ClusterHandle
-from kube.cluster import Cluster
-from kube.errors import ApiError, ApiTlsError, KubeconfigError, ProbeError
-from provision.errors import ProvisionError, UnreachableError
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError, ApiTlsError, KubeconfigError, ProbeError
+from meshproof.model.fleet import ClusterHandle
+from meshproof.provision.errors import ProvisionError, UnreachableError
 
 
 @contextmanager

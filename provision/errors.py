@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import ClassVar
 
-from kube.redaction import redact
+from meshproof.kube.redaction import redact
 
 
 class ProvisionError(Exception):

@@ -5,10 +5,10 @@ from __future__ import annotations
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-from provision.errors import ProvisionError
+from meshproof.provision.errors import ProvisionError
 
 if TYPE_CHECKING:
-    from provision.environment.model import Environment
+    from meshproof.provision.environment.model import Environment
 
 _MODULES = {"aws": ("boto3",), "capture": ("scapy",), "lab": ("aiohttp", "grpclib", "pyroute2", "patroni")}
 

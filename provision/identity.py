@@ -8,12 +8,12 @@ from contextlib import suppress
 from http import HTTPStatus
 from ipaddress import IPv4Address
 
-from analysis.core.fleet import ClusterHandle
-from analysis.core.plan import Cni
-from kube.errors import ApiError, suppress_status
-from kube.nodes import list_nodes
-from provision.connection import connected
-from provision.errors import CompoundError, ProvisionError, UnreachableError
+from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.kube.nodes import list_nodes
+from meshproof.model.fleet import ClusterHandle
+from meshproof.model.plan import Cni
+from meshproof.provision.connection import connected
+from meshproof.provision.errors import CompoundError, ProvisionError, UnreachableError
 
 CNI_GROUPS = {Cni.CALICO_BGP: "crd.projectcalico.org/v1", Cni.CILIUM_CLUSTERMESH: "cilium.io/v2"}
 REMOTE_CLUSTER_PATHS = tuple(

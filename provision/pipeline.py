@@ -10,30 +10,36 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from analysis.core.fleet import ClusterHandle
-from analysis.core.plan import Cni
-from provision.addons.stage import check_addons, check_node_counts, install_addons, required_tools, with_database_access
-from provision.bootstrap.cluster import bootstrap, validate
-from provision.cluster_spec import ClusterSpec, Host
-from provision.environment.sections.outages import CloudOutageSettings
-from provision.environment.sections.provider import (
+from meshproof.model.fleet import ClusterHandle
+from meshproof.model.plan import Cni
+from meshproof.provision.addons.stage import (
+    check_addons,
+    check_node_counts,
+    install_addons,
+    required_tools,
+    with_database_access,
+)
+from meshproof.provision.bootstrap.cluster import bootstrap, validate
+from meshproof.provision.cluster_spec import ClusterSpec, Host
+from meshproof.provision.environment.sections.outages import CloudOutageSettings
+from meshproof.provision.environment.sections.provider import (
     AttachSettings,
     AwsSettings,
     AzureSettings,
     CloudSettings,
     SshSettings,
 )
-from provision.errors import CompoundError, ProvisionError
-from provision.infrastructure import Infrastructure, ManagedResource, planned_nodes
-from provision.infrastructure.cost import require_budget
-from provision.infrastructure.state import ProvisioningRun, StateDirectory
-from provision.outages.journal import JOURNAL_FILE, Journal
-from provision.provider import STAGES
-from provision.steps import StepRunner
+from meshproof.provision.errors import CompoundError, ProvisionError
+from meshproof.provision.infrastructure import Infrastructure, ManagedResource, planned_nodes
+from meshproof.provision.infrastructure.cost import require_budget
+from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
+from meshproof.provision.outages.journal import JOURNAL_FILE, Journal
+from meshproof.provision.provider import STAGES
+from meshproof.provision.steps import StepRunner
 
 if TYPE_CHECKING:
-    from provision.environment.model import Environment
-    from provision.progress import Progress
+    from meshproof.provision.environment.model import Environment
+    from meshproof.provision.progress import Progress
 
 INFRASTRUCTURE, BOOTSTRAP, ADDONS = STAGES
 
@@ -49,7 +55,7 @@ class Pipeline:
             raise ProvisionError(
                 f"provider {environment.provider.kind} has nothing to provision from a file",
                 where=environment.name,
-                expected="provider.kind aws, azure or ssh; see environments/provision-*.yaml",
+                expected="provider.kind aws, azure or ssh; see examples/environments/provision-*.yaml",
             )
         self.environment = environment
         self.settings = environment.provider
@@ -151,14 +157,14 @@ class Pipeline:
 
     def _infrastructure(self) -> Infrastructure:
         if isinstance(self.settings, AwsSettings):
-            from provision.infrastructure.aws.stage import AwsInfrastructure
+            from meshproof.provision.infrastructure.aws.stage import AwsInfrastructure
 
             return AwsInfrastructure(self.plan, self.settings, self.state, self.runner)
         if isinstance(self.settings, AzureSettings):
-            from provision.infrastructure.azure.stage import AzureInfrastructure
+            from meshproof.provision.infrastructure.azure.stage import AzureInfrastructure
 
             return AzureInfrastructure(self.plan, self.settings, self.state, self.runner)
-        from provision.infrastructure.ssh import SshInfrastructure
+        from meshproof.provision.infrastructure.ssh import SshInfrastructure
 
         assert self.environment.ssh, "check_provider requires it"
         return SshInfrastructure(self.plan.name, self.settings, self.environment.ssh, self.state, self.runner)

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from analysis.core.plan import DatabasePlan
-from provision.files import write_secret
+from meshproof.model.plan import DatabasePlan
+from meshproof.provision.files import write_secret
 
 LIFETIME = timedelta(days=365)
 CLOCK_SKEW = timedelta(hours=1)

@@ -8,26 +8,26 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, cast
 
-from analysis.core.fleet import Capability, Fleet, OutageMode
-from analysis.core.suggestions import did_you_mean
-from provision.errors import EnvironmentSpecError, ProvisionError
-from provision.extras import require_extra
-from provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
-from provision.progress import Progress
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.suggestions import did_you_mean
+from meshproof.provision.errors import EnvironmentSpecError, ProvisionError
+from meshproof.provision.extras import require_extra
+from meshproof.provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
+from meshproof.provision.progress import Progress
 
 if TYPE_CHECKING:
-    from analysis.facts import CloudNetworks
-    from provision.environment.model import Environment
-    from provision.outages import Outages
+    from meshproof.model.facts import CloudNetworks
+    from meshproof.provision.environment.model import Environment
+    from meshproof.provision.outages import Outages
 
 LAB = "lab"
 STAGES = ("infrastructure", "bootstrap", "add-ons")
-"""Of `provision.pipeline`, in order."""
+"""Of `meshproof.provision.pipeline`, in order."""
 
 PROVIDERS = {
-    "attach": "provision.providers.attach:AttachProvider",
-    "lab": "provision.providers.lab:LabProvider",
-    **dict.fromkeys(("aws", "azure", "ssh"), "provision.providers.provisioned:ProvisioningProvider"),
+    "attach": "meshproof.provision.providers.attach:AttachProvider",
+    "lab": "meshproof.provision.providers.lab:LabProvider",
+    **dict.fromkeys(("aws", "azure", "ssh"), "meshproof.provision.providers.provisioned:ProvisioningProvider"),
 }
 """Provider kind -> "module:class". Imported lazily, so that a run needs only its own provider's dependencies."""
 
@@ -100,7 +100,7 @@ def resolve_environment(spec: str) -> Environment:
         EnvironmentSpecError: it is neither a file nor a lab profile.
         EnvironmentFileError: the file is invalid.
     """
-    from provision.environment.file import load_environment  # here, because pydantic takes 0.1 s to import
+    from meshproof.provision.environment.file import load_environment  # here, because pydantic takes 0.1 s to import
 
     kind, colon, profile = spec.partition(":")
     if kind == LAB:
@@ -125,7 +125,7 @@ def resolve_environment(spec: str) -> Environment:
             f"no such file{did_you_mean(spec, known)}",
             where=f"--env {spec}",
             expected="an environment file, lab, or lab:PROFILE",
-            remedy="docs/reference/environment.md explains the file; environments/ holds samples to copy",
+            remedy="docs/reference/environment.md explains the file; examples/environments/ holds samples to copy",
         )
     return load_environment(path)
 
@@ -139,7 +139,7 @@ def allow_disruption(fleet: Fleet, token: str) -> Fleet:
             expected=f"the name of this environment, {fleet.plan.name}",
             remedy="check that --env selects the environment that you intend to disrupt",
         )
-    from provision.outages import KUBERNETES_MODES, PARTITION_MODES
+    from meshproof.provision.outages import KUBERNETES_MODES, PARTITION_MODES
 
     modes = KUBERNETES_MODES if Capability.DATABASE_PODS in fleet.capabilities else frozenset()
     if fleet.partition_image:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from provision.environment.sections.access import Ssh
+    from meshproof.provision.environment.sections.access import Ssh
 
 CONNECT_TIMEOUT_S = 10
 

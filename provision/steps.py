@@ -22,10 +22,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from provision.errors import CompoundError, ProvisionError
+from meshproof.provision.errors import CompoundError, ProvisionError
 
 if TYPE_CHECKING:
-    from provision.progress import Progress
+    from meshproof.provision.progress import Progress
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ import os
 
 from filelock import FileLock
 
-from storage.cache import cache_directory
+from meshproof.storage.cache import cache_directory
 
 
 def path_with(package: str, version: str) -> str:

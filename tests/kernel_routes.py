@@ -1,7 +1,7 @@
 """Convert netlink tables to facts, through the code of both the agent and the runner."""
 
-from probes.agent.routes import route_rows
-from probes.observers.routing.kernel import parse_route_rows
+from meshproof.probes.agent.routes import route_rows
+from meshproof.probes.observers.routing.kernel import parse_route_rows
 
 
 def read_routes(region, node, tables):

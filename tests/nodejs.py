@@ -4,8 +4,8 @@ import os
 import shutil
 from contextlib import suppress
 
-from reporting.allure.program import require_node
-from reporting.errors import ReportError
+from meshproof.reporting.allure.program import require_node
+from meshproof.reporting.errors import ReportError
 from tests.conda import path_with
 
 VERSION = "22"

@@ -1,4 +1,4 @@
-"""A pytest plugin that hides the programs that tools/setup.sh does not install.
+"""A pytest plugin that hides the programs that .ci/setup.sh does not install.
 
 A test that calls one fails here as it would on a new machine. To fix that, add it to lab/runtime/programs.txt.
 """
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.runtime.host import programs, search_path
+from meshproof.lab.runtime.host import programs, search_path
 
 LAB_PATH = "MESHPROOF_TEST_LAB_PATH"
 """The variable with the PATH for shared labs, which lacks the programs that only `make test` installs."""

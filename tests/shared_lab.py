@@ -15,7 +15,7 @@ from unittest import mock
 import pytest
 from xdist.scheduler import LoadFileScheduling
 
-from provision.errors import ProvisionError
+from meshproof.provision.errors import ProvisionError
 from tests.programs import LAB_PATH
 
 RUNNING_LABS = "MESHPROOF_TEST_LAB"
@@ -36,13 +36,13 @@ class LabSpec:
     @contextmanager
     def start(self):
         """Yield the ready lab, and remove it afterwards unless it was already running."""
-        from lab import state
-        from lab.access import LabAccess
-        from lab.kubeadm.settings import InstallStage, KubeadmSettings
-        from lab.launcher import await_stage, launch
-        from lab.runtime.stages import Stage
-        from lab.topology import TOPOLOGIES
-        from provision.progress import NoProgress
+        from meshproof.lab import state
+        from meshproof.lab.access import LabAccess
+        from meshproof.lab.kubeadm.settings import InstallStage, KubeadmSettings
+        from meshproof.lab.launcher import await_stage, launch
+        from meshproof.lab.runtime.stages import Stage
+        from meshproof.lab.topology import TOPOLOGIES
+        from meshproof.provision.progress import NoProgress
 
         for lab in map(state.find_lab, filter(None, os.environ.get(RUNNING_LABS, "").split(","))):
             topology, until = LabAccess(lab).topology, KubeadmSettings.read(lab.folder).until
@@ -64,9 +64,9 @@ class LabSpec:
 
     def health_error(self, lab):
         """Wait until the lab is healthy. Return "", or the condition that does not hold after `RECOVERY_TIMEOUT`."""
-        from lab.faults.control import LabControl, wait_for
-        from lab.faults.model import FaultError
-        from lab.faults.steps.database_client import database_health_error
+        from meshproof.lab.faults.control import LabControl, wait_for
+        from meshproof.lab.faults.model import FaultError
+        from meshproof.lab.faults.steps.database_client import database_health_error
 
         if self.until != "workloads":
             return "a lab without workloads has no readiness check"
@@ -124,8 +124,8 @@ def skip_without_lab(reason):
 @pytest.fixture(scope="session")
 def home(tmp_path_factory):
     """$MESHPROOF_HOME, private unless the tests use running labs. Skips the test if this host cannot run labs."""
-    from lab.runtime import host
-    from provision.files import labs_root
+    from meshproof.lab.runtime import host
+    from meshproof.provision.files import labs_root
 
     try:
         host.check_host()

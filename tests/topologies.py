@@ -7,8 +7,8 @@ Azure.
 from dataclasses import replace
 from unittest.mock import patch
 
-from analysis.core.plan import Encapsulation
-from lab import topology
+from meshproof.lab import topology
+from meshproof.model.plan import Encapsulation
 
 
 class SampleTopology(topology.LabTopology):

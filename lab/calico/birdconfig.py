@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.calico.resources import BgpPeer, CalicoCluster, CalicoNode, IpPool
-from lab.calico.selector import parse_selector
+from meshproof.lab.calico.resources import BgpPeer, CalicoCluster, CalicoNode, IpPool
+from meshproof.lab.calico.selector import parse_selector
 
 IPIP_DEVICE = "tunl0"
 _EXPORT = "calico_export_to_bgp_peers"

@@ -9,9 +9,9 @@ from hashlib import sha1, sha256
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from lab.calico.ipam import AllocationOwner, Ipam
-from lab.kube.client import KubeObject
-from lab.runtime import kernel, netns
+from meshproof.lab.calico.ipam import AllocationOwner, Ipam
+from meshproof.lab.kube.client import KubeObject
+from meshproof.lab.runtime import kernel, netns
 
 ADDRESSES_ANNOTATION = "cni.projectcalico.org/ipAddrs"
 POD_DEVICE = "eth0"

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from lab.calico.rbac import READ, role_with_binding, rule
-from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, deployment, host_path
-from lab.kube.objects import KubeObject, Resource
-from lab.topology import LabRegion
+from meshproof.lab.calico.rbac import READ, role_with_binding, rule
+from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, deployment, host_path
+from meshproof.lab.kube.objects import KubeObject, Resource
+from meshproof.lab.topology import LabRegion
 
 NAMESPACE = "calico-system"
 OPERATOR_NAMESPACE = "tigera-operator"

@@ -11,13 +11,13 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from lab.calico import bird, birdconfig, felix
-from lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE, supports_tcp_md5
-from lab.calico.control_plane import FELIX_HEALTH_PORT, LOOPBACK
-from lab.calico.health import serve_health
-from lab.calico.ipam import Ipam
-from lab.calico.policy.engine import PolicyEngine
-from lab.calico.resources import (
+from meshproof.lab.calico import bird, birdconfig, felix
+from meshproof.lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE, supports_tcp_md5
+from meshproof.lab.calico.control_plane import FELIX_HEALTH_PORT, LOOPBACK
+from meshproof.lab.calico.health import serve_health
+from meshproof.lab.calico.ipam import Ipam
+from meshproof.lab.calico.policy.engine import PolicyEngine
+from meshproof.lab.calico.resources import (
     BGP_CONFIGURATIONS,
     BGP_PEERS,
     BLOCK_AFFINITIES,
@@ -37,11 +37,11 @@ from lab.calico.resources import (
     read_passwords,
     read_pool,
 )
-from lab.kube.client import NODES, SECRETS, ApiClient, Reflector, synced
-from lab.runtime import kernel
-from lab.runtime.paths import host_tree
-from lab.topology import LabNode, LabTopology
-from provision.files import write_secret
+from meshproof.lab.kube.client import NODES, SECRETS, ApiClient, Reflector, synced
+from meshproof.lab.runtime import kernel
+from meshproof.lab.runtime.paths import host_tree
+from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.provision.files import write_secret
 
 log = logging.getLogger(__name__)
 

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET, BGP_SECRET_NAMESPACE
-from lab.calico.control_plane import FEDERATION_ACCOUNT, FEDERATION_NAMESPACE, NAMESPACE, remote_cluster_name
-from lab.calico.resources import GROUP
-from lab.kube.objects import KubeObject
-from lab.runtime.identities import TIGERA_FEDERATION, ClusterPki
-from lab.topology import API_SERVER_PORT, LabTopology
-from provision.lab_options import PolicyPeers
+from meshproof.lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET, BGP_SECRET_NAMESPACE
+from meshproof.lab.calico.control_plane import FEDERATION_ACCOUNT, FEDERATION_NAMESPACE, NAMESPACE, remote_cluster_name
+from meshproof.lab.calico.resources import GROUP
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.runtime.identities import TIGERA_FEDERATION, ClusterPki
+from meshproof.lab.topology import API_SERVER_PORT, LabTopology
+from meshproof.provision.lab_options import PolicyPeers
 
 _PASSWORD_BYTES = 18
 
@@ -53,7 +53,7 @@ class CalicoCredentials:
 
 
 def create(_folder: Path, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
-    """Generate the credentials and return their Kubernetes objects by region (see `lab.cluster.profiles`)."""
+    """Generate the credentials and return their Kubernetes objects by region (see `meshproof.lab.cluster.profiles`)."""
     credentials, federated = CalicoCredentials.generate(topology, pki), topology.policy_peers is PolicyPeers.FEDERATION
     return {region.name: objects(region.name, credentials, federated=federated) for region in topology.regions}
 

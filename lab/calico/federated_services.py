@@ -17,13 +17,23 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import TypeAlias
 
-from lab.calico.control_plane import KUBE_CONTROLLERS, NAMESPACE
-from lab.calico.resources import REMOTE_CLUSTERS
-from lab.calico.selector import CalicoSelectorError, parse_selector
-from lab.calico.typha import RemoteAccess, RemoteConfigError, read_access
-from lab.kube.client import ENDPOINT_SLICES, PODS, SECRETS, SERVICES, ApiClient, ApiError, KubeObject, Reflector, synced
-from lab.kube.objects import is_ready
-from lab.topology import LabNode
+from meshproof.lab.calico.control_plane import KUBE_CONTROLLERS, NAMESPACE
+from meshproof.lab.calico.resources import REMOTE_CLUSTERS
+from meshproof.lab.calico.selector import CalicoSelectorError, parse_selector
+from meshproof.lab.calico.typha import RemoteAccess, RemoteConfigError, read_access
+from meshproof.lab.kube.client import (
+    ENDPOINT_SLICES,
+    PODS,
+    SECRETS,
+    SERVICES,
+    ApiClient,
+    ApiError,
+    KubeObject,
+    Reflector,
+    synced,
+)
+from meshproof.lab.kube.objects import is_ready
+from meshproof.lab.topology import LabNode
 
 log = logging.getLogger(__name__)
 

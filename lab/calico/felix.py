@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.calico.birdconfig import IPIP_DEVICE
-from lab.calico.resources import CalicoCluster, CalicoNode
-from lab.runtime import kernel
+from meshproof.lab.calico.birdconfig import IPIP_DEVICE
+from meshproof.lab.calico.resources import CalicoCluster, CalicoNode
+from meshproof.lab.runtime import kernel
 
 TABLE = "ip calico"
 RAW_CHAIN = "raw-PREROUTING"

@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 
-from lab.runtime import netns
+from meshproof.lab.runtime import netns
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, TypeAlias
 
-from lab.calico.resources import (
+from meshproof.lab.calico.resources import (
     BLOCK_AFFINITIES,
     IPAM_BLOCKS,
     IpPool,
@@ -26,8 +26,8 @@ from lab.calico.resources import (
     read_block_affinity,
     read_pool,
 )
-from lab.calico.selector import parse_selector
-from lab.kube.client import (
+from meshproof.lab.calico.selector import parse_selector
+from meshproof.lab.kube.client import (
     AlreadyExists,
     ApiClient,
     ApiError,

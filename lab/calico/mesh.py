@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import asyncio
 
-from lab.calico.cni import CalicoPodNetwork
-from lab.calico.controller import CalicoController, CalicoWatch
-from lab.calico.federated_services import FederatedServices
-from lab.calico.operator import TigeraOperator
-from lab.calico.policy.engine import PolicyEngine
-from lab.calico.typha import Typha
-from lab.cluster.mesh import Clients, PodNetwork
-from lab.runtime.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
-from lab.topology import LabTopology
-from provision.lab_options import PolicyPeers
+from meshproof.lab.calico.cni import CalicoPodNetwork
+from meshproof.lab.calico.controller import CalicoController, CalicoWatch
+from meshproof.lab.calico.federated_services import FederatedServices
+from meshproof.lab.calico.operator import TigeraOperator
+from meshproof.lab.calico.policy.engine import PolicyEngine
+from meshproof.lab.calico.typha import Typha
+from meshproof.lab.cluster.mesh import Clients, PodNetwork
+from meshproof.lab.runtime.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
+from meshproof.lab.topology import LabTopology
+from meshproof.provision.lab_options import PolicyPeers
 
 IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATOR)
 
 
 class CalicoMesh:
-    """Calico's implementation of the protocol in `lab.cluster.mesh`."""
+    """Calico's implementation of the protocol in `meshproof.lab.cluster.mesh`."""
 
     def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._topology = topology

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from lab.calico.control_plane import CALICO_NODE, KUBE_CONTROLLERS, NAMESPACE, TIGERA_STATUSES, TYPHA
-from lab.kube.client import DAEMON_SETS, DEPLOYMENTS, ApiClient, ApiError, KubeObject, Reflector, synced
-from lab.kube.objects import timestamp
+from meshproof.lab.calico.control_plane import CALICO_NODE, KUBE_CONTROLLERS, NAMESPACE, TIGERA_STATUSES, TYPHA
+from meshproof.lab.kube.client import DAEMON_SETS, DEPLOYMENTS, ApiClient, ApiError, KubeObject, Reflector, synced
+from meshproof.lab.kube.objects import timestamp
 
 log = logging.getLogger(__name__)
 

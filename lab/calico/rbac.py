@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE
-from lab.kube.objects import KubeObject
+from meshproof.lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE
+from meshproof.lab.kube.objects import KubeObject
 
 _RBAC = "rbac.authorization.k8s.io"
 READ = ("get", "list", "watch")

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from lab.calico import bird
-from lab.calico.control_plane import TYPHA_LOGS, remote_cluster_name, remote_log_name
-from lab.cluster.readiness import NotReadyError, main_table
-from lab.runtime.paths import host_tree
-from lab.topology import LabNode, LabRegion, LabTopology
-from provision.lab_options import PolicyPeers
+from meshproof.lab.calico import bird
+from meshproof.lab.calico.control_plane import TYPHA_LOGS, remote_cluster_name, remote_log_name
+from meshproof.lab.cluster.readiness import NotReadyError, main_table
+from meshproof.lab.runtime.paths import host_tree
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.provision.lab_options import PolicyPeers
 
 BIRD_SOCKET = "var/run/calico/bird.ctl"
 _BIRD_TIMEOUT = timedelta(seconds=0.5)

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any, TypeVar
 
-from lab.calico.selector import Predicate, parse_selector
-from lab.kube.objects import KubeObject, Resource
-from lab.topology import UNDERLAY_MTU
+from meshproof.lab.calico.selector import Predicate, parse_selector
+from meshproof.lab.kube.objects import KubeObject, Resource
+from meshproof.lab.topology import UNDERLAY_MTU
 
 GROUP = "crd.projectcalico.org"
 DEFAULT_AS = 64512

@@ -10,14 +10,13 @@ from string import ascii_lowercase
 from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
-from analysis.core.plan import REFLECTOR_LABEL
-from lab.calico import control_plane
-from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET
-from lab.calico.control_plane import OPERATOR_GROUP
-from lab.calico.policy import seed as policy
-from lab.calico.policy.schemas import schema_of
-from lab.calico.rbac import bgp_password_rbac
-from lab.calico.resources import (
+from meshproof.lab.calico import control_plane
+from meshproof.lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET
+from meshproof.lab.calico.control_plane import OPERATOR_GROUP
+from meshproof.lab.calico.policy import seed as policy
+from meshproof.lab.calico.policy.schemas import schema_of
+from meshproof.lab.calico.rbac import bgp_password_rbac
+from meshproof.lab.calico.resources import (
     ADDRESS_ANNOTATION,
     GROUP,
     IPIP_ADDRESS_ANNOTATION,
@@ -26,9 +25,16 @@ from lab.calico.resources import (
     cluster_object,
     empty_block,
 )
-from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, custom_resource_definition, daemon_set, host_path
-from lab.kube.objects import KubeObject
-from lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.lab.cluster.manifests import (
+    TOLERATE_ALL,
+    WorkloadSpec,
+    custom_resource_definition,
+    daemon_set,
+    host_path,
+)
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.plan import REFLECTOR_LABEL
 
 CALICO_VERSION = "v3.24.5"
 CALICO_NODE_IMAGE = f"docker.io/calico/node:{CALICO_VERSION}"

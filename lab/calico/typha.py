@@ -23,11 +23,11 @@ from typing import Any, TextIO
 
 import yaml
 
-from lab.calico.control_plane import NAMESPACE, TYPHA, TYPHA_HEALTH_PORT, TYPHA_LOGS, remote_log_name
-from lab.calico.health import serve_health
-from lab.calico.policy.remote import RemoteEndpointCache
-from lab.calico.resources import REMOTE_CLUSTERS
-from lab.kube.client import (
+from meshproof.lab.calico.control_plane import NAMESPACE, TYPHA, TYPHA_HEALTH_PORT, TYPHA_LOGS, remote_log_name
+from meshproof.lab.calico.health import serve_health
+from meshproof.lab.calico.policy.remote import RemoteEndpointCache
+from meshproof.lab.calico.resources import REMOTE_CLUSTERS
+from meshproof.lab.kube.client import (
     NAMESPACES,
     NODES,
     PODS,
@@ -42,8 +42,8 @@ from lab.kube.client import (
     Resource,
     synced,
 )
-from lab.runtime.paths import host_tree
-from lab.topology import LabNode
+from meshproof.lab.runtime.paths import host_tree
+from meshproof.lab.topology import LabNode
 
 RETRY_S = 1.0
 FEDERATED = (NODES, PODS, NAMESPACES, SERVICE_ACCOUNTS)

@@ -16,15 +16,15 @@ import logging
 from collections.abc import Mapping
 from ipaddress import IPv4Address
 
-from lab.cilium.clustermesh_apiserver import KvstoreSyncer
-from lab.cilium.endpoints import IdentityAllocator
-from lab.cilium.lifecycle import CONTAINER, AgentInstance, NodeContext, NodeDatapath
-from lab.cilium.mounts import FolderWatch, SettingsMounts
-from lab.cilium.watch import NAMESPACE, CiliumWatch
-from lab.cluster.global_services import RemoteEndpointMap
-from lab.kube.client import Change, ChangeKind, KubeObject
-from lab.runtime.paths import host_tree
-from lab.topology import LabTopology
+from meshproof.lab.cilium.clustermesh_apiserver import KvstoreSyncer
+from meshproof.lab.cilium.endpoints import IdentityAllocator
+from meshproof.lab.cilium.lifecycle import CONTAINER, AgentInstance, NodeContext, NodeDatapath
+from meshproof.lab.cilium.mounts import FolderWatch, SettingsMounts
+from meshproof.lab.cilium.watch import NAMESPACE, CiliumWatch
+from meshproof.lab.cluster.global_services import RemoteEndpointMap
+from meshproof.lab.kube.client import Change, ChangeKind, KubeObject
+from meshproof.lab.runtime.paths import host_tree
+from meshproof.lab.topology import LabTopology
 
 log = logging.getLogger(__name__)
 

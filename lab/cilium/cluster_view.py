@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cilium import keys
-from lab.cilium.remote import RemoteClusterSync
-from lab.cilium.state import (
+from meshproof.lab.cilium import keys
+from meshproof.lab.cilium.remote import RemoteClusterSync
+from meshproof.lab.cilium.state import (
     HOST,
     REMOTE_NODE,
     RESERVED_LABELS,
@@ -19,7 +19,7 @@ from lab.cilium.state import (
     ServiceEntry,
     TunnelEntry,
 )
-from lab.cilium.watch import CiliumWatch
+from meshproof.lab.cilium.watch import CiliumWatch
 
 _DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 

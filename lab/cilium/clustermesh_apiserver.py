@@ -11,12 +11,18 @@ from collections.abc import Awaitable, Mapping
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
-from lab.cilium import keys, names
-from lab.cilium.connection import EtcdError, EtcdRequestError, EtcdTarget, PermissionDeniedError, TlsCredentials
-from lab.cilium.etcd import Backoff, EtcdClient, EtcdPermission, prefix_end
-from lab.cilium.policy.selectors import NAMESPACE_KEY, split_label
-from lab.cilium.watch import CONFIG_MAP, NAMESPACE, CiliumWatch
-from lab.kube.client import Change, KubeObject
+from meshproof.lab.cilium import keys, names
+from meshproof.lab.cilium.connection import (
+    EtcdError,
+    EtcdRequestError,
+    EtcdTarget,
+    PermissionDeniedError,
+    TlsCredentials,
+)
+from meshproof.lab.cilium.etcd import Backoff, EtcdClient, EtcdPermission, prefix_end
+from meshproof.lab.cilium.policy.selectors import NAMESPACE_KEY, split_label
+from meshproof.lab.cilium.watch import CONFIG_MAP, NAMESPACE, CiliumWatch
+from meshproof.lab.kube.client import Change, KubeObject
 
 log = logging.getLogger(__name__)
 

@@ -9,9 +9,9 @@ from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Network
 from itertools import chain
 
-from lab.cilium.datapath import ENDPOINT_TABLE, VXLAN_OVERHEAD
-from lab.kube.client import KubeObject, Reflector
-from lab.runtime import kernel
+from meshproof.lab.cilium.datapath import ENDPOINT_TABLE, VXLAN_OVERHEAD
+from meshproof.lab.kube.client import KubeObject, Reflector
+from meshproof.lab.runtime import kernel
 
 ADDRESS_ANNOTATION = "lab.meshproof/address"
 """Lab-only annotation that forces a pod's IP, even outside the node's pod CIDR, for fault injection."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from lab.cilium.pki import create_mesh_pki, mesh_secrets
-from lab.kube.objects import KubeObject
-from lab.runtime.identities import ClusterPki
-from lab.topology import LabTopology
+from meshproof.lab.cilium.pki import create_mesh_pki, mesh_secrets
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.runtime.identities import ClusterPki
+from meshproof.lab.topology import LabTopology
 
 
 def create(folder: Path, topology: LabTopology, _pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from lab.cilium.state import TunnelEntry
-from lab.runtime import kernel
-from lab.topology import CILIUM_PORT, CILIUM_VNI, UNDERLAY_MTU, vtep_mac
+from meshproof.lab.cilium.state import TunnelEntry
+from meshproof.lab.runtime import kernel
+from meshproof.lab.topology import CILIUM_PORT, CILIUM_VNI, UNDERLAY_MTU, vtep_mac
 
 HOST_DEVICE = "cilium_host"
 NET_DEVICE = "cilium_net"

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Any
 
-from lab.cilium.cni import device_name
-from lab.cilium.keys import parse_cilium_identity
-from lab.cilium.state import EndpointEntry, Labels
-from lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CiliumWatch
-from lab.kube.client import AlreadyExists, ApiError, KubeObject, NotFound
+from meshproof.lab.cilium.cni import device_name
+from meshproof.lab.cilium.keys import parse_cilium_identity
+from meshproof.lab.cilium.state import EndpointEntry, Labels
+from meshproof.lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CiliumWatch
+from meshproof.lab.kube.client import AlreadyExists, ApiError, KubeObject, NotFound
 
 log = logging.getLogger(__name__)
 

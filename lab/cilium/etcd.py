@@ -20,7 +20,7 @@ from aetcd import rpc
 from grpclib.const import Cardinality, Status
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 
-from lab.cilium.connection import (
+from meshproof.lab.cilium.connection import (
     CompactedError,
     EtcdChannel,
     EtcdError,

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 
-from lab.cilium.state import NodeEntry, NodeHealth
-from lab.runtime import netns
+from meshproof.lab.cilium.state import NodeEntry, NodeHealth
+from meshproof.lab.runtime import netns
 
 PORT = 4240
 PROBE_TIMEOUT_S = 3.0

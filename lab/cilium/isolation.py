@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from analysis.core.plan import DATABASE, Plan, PolicyPlan
-from analysis.formation.members import database_of
-from lab.kube.objects import KubeObject
-from lab.topology import LabRegion, LabTopology
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.plan import DATABASE, Plan, PolicyPlan
 
 NAME = "crdb-geography-isolation"
 PROBE_NAMESPACE = "meshproof"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from lab.cilium.state import Backend, Labels, NodeEntry, NodeSource
+from meshproof.lab.cilium.state import Backend, Labels, NodeEntry, NodeSource
 
 HEARTBEAT = "cilium/.heartbeat"
 HAS_CONFIG = "cilium/.has-cluster-config"

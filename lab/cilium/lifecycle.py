@@ -16,15 +16,15 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path, PurePosixPath
 from typing import Protocol
 
-from lab.cilium import api, cluster_view, health, keys, settings
-from lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
-from lab.cilium.dbg.command import run_command
-from lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints, identity_labels
-from lab.cilium.etcd import Backoff
-from lab.cilium.policy.enforcer import AgentView, PolicyEnforcer
-from lab.cilium.policy.model import PolicySemantics
-from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
-from lab.cilium.state import (
+from meshproof.lab.cilium import api, cluster_view, health, keys, settings
+from meshproof.lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
+from meshproof.lab.cilium.dbg.command import run_command
+from meshproof.lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints, identity_labels
+from meshproof.lab.cilium.etcd import Backoff
+from meshproof.lab.cilium.policy.enforcer import AgentView, PolicyEnforcer
+from meshproof.lab.cilium.policy.model import PolicySemantics
+from meshproof.lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
+from meshproof.lab.cilium.state import (
     AgentState,
     ControllerState,
     EndpointEntry,
@@ -34,11 +34,11 @@ from lab.cilium.state import (
     TunnelEntry,
     minor_version,
 )
-from lab.cilium.watch import CONFIG_MAP, NAMESPACE, CiliumWatch
-from lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
-from lab.kube.client import ApiError, KubeObject
-from lab.runtime import kernel, netns
-from lab.topology import API_SERVER_PORT, LabNode
+from meshproof.lab.cilium.watch import CONFIG_MAP, NAMESPACE, CiliumWatch
+from meshproof.lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
+from meshproof.lab.kube.client import ApiError, KubeObject
+from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.topology import API_SERVER_PORT, LabNode
 
 log = logging.getLogger(__name__)
 

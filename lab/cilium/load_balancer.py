@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cilium import keys
-from lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
-from lab.kube.client import ENDPOINT_SLICES, SERVICES, ApiClient, KubeObject, Reflector, synced
-from lab.runtime import kernel
-from lab.topology import LabRegion
+from meshproof.lab.cilium import keys
+from meshproof.lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
+from meshproof.lab.kube.client import ENDPOINT_SLICES, SERVICES, ApiClient, KubeObject, Reflector, synced
+from meshproof.lab.runtime import kernel
+from meshproof.lab.topology import LabRegion
 
 log = logging.getLogger(__name__)
 

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import asyncio
 
-from lab.cilium.agent import CiliumController
-from lab.cilium.cni import CiliumPodNetwork
-from lab.cilium.datapath import KernelDatapath
-from lab.cilium.load_balancer import LoadBalancer
-from lab.cilium.operator import CiliumOperator
-from lab.cilium.watch import CiliumWatch
-from lab.cluster.global_services import RemoteEndpointMap
-from lab.cluster.mesh import Clients, PodNetwork
-from lab.runtime.identities import CILIUM, CILIUM_OPERATOR
-from lab.topology import LabTopology
+from meshproof.lab.cilium.agent import CiliumController
+from meshproof.lab.cilium.cni import CiliumPodNetwork
+from meshproof.lab.cilium.datapath import KernelDatapath
+from meshproof.lab.cilium.load_balancer import LoadBalancer
+from meshproof.lab.cilium.operator import CiliumOperator
+from meshproof.lab.cilium.watch import CiliumWatch
+from meshproof.lab.cluster.global_services import RemoteEndpointMap
+from meshproof.lab.cluster.mesh import Clients, PodNetwork
+from meshproof.lab.runtime.identities import CILIUM, CILIUM_OPERATOR
+from meshproof.lab.topology import LabTopology
 
 IDENTITIES = (CILIUM, CILIUM_OPERATOR)
 
 
 class CiliumMesh:
-    """Cilium's implementation of the protocol in `lab.cluster.mesh`."""
+    """Cilium's implementation of the protocol in `meshproof.lab.cluster.mesh`."""
 
     def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._topology = topology

@@ -14,8 +14,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from lab.cilium.names import CLIENT_FILE_PREFIX, CLUSTERMESH_SECRET, REMOTE_SECRET
-from lab.cilium.watch import NAMESPACE, CiliumWatch
+from meshproof.lab.cilium.names import CLIENT_FILE_PREFIX, CLUSTERMESH_SECRET, REMOTE_SECRET
+from meshproof.lab.cilium.watch import NAMESPACE, CiliumWatch
 
 _COMMON_FILES = {
     "ca.crt": f"{CLIENT_FILE_PREFIX}-ca.crt",

@@ -5,7 +5,7 @@ They are separate from `pki`, whose cryptography import takes 0.1 s.
 
 from __future__ import annotations
 
-from lab.topology import MESH_DOMAIN
+from meshproof.lab.topology import MESH_DOMAIN
 
 CA_SECRET = "cilium-ca"  # noqa: S105 - names of Secrets, not their contents
 SERVER_SECRET = "clustermesh-apiserver-server-cert"  # noqa: S105

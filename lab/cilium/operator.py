@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cilium.seed import cilium_node
-from lab.cilium.watch import CILIUM_NODES
-from lab.kube.client import NODES, ApiClient, ApiError, KubeObject, Reflector, synced
+from meshproof.lab.cilium.seed import cilium_node
+from meshproof.lab.cilium.watch import CILIUM_NODES
+from meshproof.lab.kube.client import NODES, ApiClient, ApiError, KubeObject, Reflector, synced
 
 log = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from lab.cilium.names import (
+from meshproof.lab.cilium.names import (
     ADMIN_SECRET,
     CA_SECRET,
     CLIENT_FILE_PREFIX,
@@ -20,11 +20,11 @@ from lab.cilium.names import (
     admin_user,
     kvstore_host,
 )
-from lab.cilium.settings import FOLDER, EtcdSettings
-from lab.cilium.watch import NAMESPACE
-from lab.kube.objects import KubeObject
-from lab.topology import MESH_DOMAIN
-from provision.pki import LOOPBACK, CertificateAuthority, KeyPair
+from meshproof.lab.cilium.settings import FOLDER, EtcdSettings
+from meshproof.lab.cilium.watch import NAMESPACE
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import MESH_DOMAIN
+from meshproof.provision.pki import LOOPBACK, CertificateAuthority, KeyPair
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,12 +9,12 @@ import json
 import socket
 from typing import Any
 
-from analysis.core.plan import DATABASE
-from lab.cilium.datapath import tunnel_map
-from lab.cluster.readiness import NotReadyError, main_table
-from lab.runtime.kernel import KernelError
-from lab.runtime.paths import host_tree
-from lab.topology import LabNode, LabTopology
+from meshproof.lab.cilium.datapath import tunnel_map
+from meshproof.lab.cluster.readiness import NotReadyError, main_table
+from meshproof.lab.runtime.kernel import KernelError
+from meshproof.lab.runtime.paths import host_tree
+from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.model.plan import DATABASE
 
 _AGENT_TIMEOUT_S = 0.5
 _SYNCED = ("nodes", "endpoints", "identities", "services")

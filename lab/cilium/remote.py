@@ -13,11 +13,11 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from lab.cilium import keys
-from lab.cilium.connection import EtcdError, EtcdRequestError, EtcdTarget, TlsCredentials
-from lab.cilium.etcd import Backoff, EtcdClient, KeyEvent, RangeResult
-from lab.cilium.keys import StoredConfig, StoredEndpoint, StoredService
-from lab.cilium.state import Labels, NodeEntry, RemoteState
+from meshproof.lab.cilium import keys
+from meshproof.lab.cilium.connection import EtcdError, EtcdRequestError, EtcdTarget, TlsCredentials
+from meshproof.lab.cilium.etcd import Backoff, EtcdClient, KeyEvent, RangeResult
+from meshproof.lab.cilium.keys import StoredConfig, StoredEndpoint, StoredService
+from meshproof.lab.cilium.state import Labels, NodeEntry, RemoteState
 
 log = logging.getLogger(__name__)
 

@@ -1,6 +1,6 @@
 """Build the initial Cilium objects of a lab cluster: CRDs, cilium-config, CiliumNodes and workloads.
 
-Names and fields follow the Cilium Helm chart with Cluster Mesh enabled. `lab.cilium.pki` builds the Secrets.
+Names and fields follow the Cilium Helm chart with Cluster Mesh enabled. `meshproof.lab.cilium.pki` builds the Secrets.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from lab.cilium.clustermesh_apiserver import ETCD_COMMAND
-from lab.cilium.isolation import isolation_policy
-from lab.cilium.policy.schema import policy_schema
-from lab.cilium.settings import FOLDER
-from lab.cluster.manifests import (
+from meshproof.lab.cilium.clustermesh_apiserver import ETCD_COMMAND
+from meshproof.lab.cilium.isolation import isolation_policy
+from meshproof.lab.cilium.policy.schema import policy_schema
+from meshproof.lab.cilium.settings import FOLDER
+from meshproof.lab.cluster.manifests import (
     TOLERATE_ALL,
     WorkloadSpec,
     config_map,
@@ -22,8 +22,8 @@ from lab.cluster.manifests import (
     deployment,
     host_path,
 )
-from lab.kube.objects import KubeObject
-from lab.topology import LabRegion, LabTopology
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabRegion, LabTopology
 
 CILIUM_VERSION = "v1.19.4"
 AGENT_IMAGE = f"quay.io/cilium/cilium:{CILIUM_VERSION}"

@@ -1,4 +1,4 @@
-"""Define the snapshot of a Cilium agent's state that `lab.cilium.dbg` renders."""
+"""Define the snapshot of a Cilium agent's state that `meshproof.lab.cilium.dbg` renders."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from lab.kube.client import (
+from meshproof.lab.kube.client import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,
     NAMESPACES,
@@ -15,7 +15,7 @@ from lab.kube.client import (
     Reflector,
     synced,
 )
-from lab.kube.objects import Resource
+from meshproof.lab.kube.objects import Resource
 
 CILIUM_NODES = Resource("cilium.io", "v2", "ciliumnodes", "CiliumNode", namespaced=False)
 CILIUM_ENDPOINTS = Resource("cilium.io", "v2", "ciliumendpoints", "CiliumEndpoint")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from analysis.formation.members import database_of
-from lab.kube.objects import KubeObject
-from lab.topology import LabRegion, LabTopology
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabRegion, LabTopology
 
 _DNS_LABELS = {"k8s-app": "kube-dns"}
 _DNS_TTL_S = 2

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from lab.kube.objects import KubeObject
-from lab.topology import LabNode
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabNode
 
 TOLERATE_ALL = [{"operator": "Exists"}]
 STORAGE_CLASS = "local-path"

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from ipaddress import IPv4Address
 from typing import Protocol
 
-from lab.kube.client import ApiClient, KubeObject
-from lab.runtime.identities import ApiIdentity
-from lab.topology import LabTopology
+from meshproof.lab.kube.client import ApiClient, KubeObject
+from meshproof.lab.runtime.identities import ApiIdentity
+from meshproof.lab.topology import LabTopology
 
 Clients = Mapping[tuple[str, ApiIdentity], ApiClient]
 """API clients by region and identity."""

@@ -12,14 +12,14 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, cast
 
-from analysis.core.fleet import Capability
-from lab.topology import LabNode, LabRegion, LabTopology
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.fleet import Capability
+from meshproof.provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR
 
 if TYPE_CHECKING:
-    from lab.cluster.mesh import MeshModule
-    from lab.kube.objects import KubeObject
-    from lab.runtime.identities import ClusterPki
+    from meshproof.lab.cluster.mesh import MeshModule
+    from meshproof.lab.kube.objects import KubeObject
+    from meshproof.lab.runtime.identities import ClusterPki
 
 _COMMON = frozenset(
     {
@@ -129,25 +129,25 @@ PROFILES: Mapping[str, Profile] = {
     for profile in (
         Profile(
             name=AWS_CALICO,
-            package="lab.calico",
+            package="meshproof.lab.calico",
             mesh_capabilities=frozenset({Capability.BGP, Capability.FEDERATION}),
             stand_ins=(("calico", "the lab's own dataplane, with BIRD 2"), _TYPHA),
         ),
         Profile(
             name=AZURE_CILIUM,
-            package="lab.cilium",
+            package="meshproof.lab.cilium",
             mesh_capabilities=frozenset({Capability.TUNNEL_MAP, Capability.FEDERATION}),
             stand_ins=(("cilium", "the lab's own agents, with routing tables in place of BPF maps, and etcd"),),
         ),
         Profile(
             name=KUBEADM,
-            package="lab.kubeadm",
+            package="meshproof.lab.kubeadm",
             mesh_capabilities=frozenset({Capability.NATIVE_ROUTING}),
             stand_ins=(_ENFORCER,),
         ),
         Profile(
             name=KUBEADM_OPERATOR,
-            package="lab.kubeadm",
+            package="meshproof.lab.kubeadm",
             mesh_capabilities=frozenset({Capability.NATIVE_ROUTING}),
             stand_ins=(_ENFORCER, ("operator", "the lab's own pod controller in place of the CockroachDB operator")),
         ),
@@ -158,4 +158,4 @@ PROFILES: Mapping[str, Profile] = {
 def profile_of(topology: LabTopology) -> Profile:
     """Return the topology's profile."""
     profile = PROFILES[topology.profile]
-    return replace(profile, package="lab.kubeadm", stand_ins=()) if topology.real_cni else profile
+    return replace(profile, package="meshproof.lab.kubeadm", stand_ins=()) if topology.real_cni else profile

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import Cni, Plan
-from lab.kube.objects import KubeObject
-from probes.runtime.permissions import roles
-from probes.runtime.rbac import probe_namespace, rbac_objects
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import Cni, Plan
+from meshproof.probes.runtime.permissions import roles
+from meshproof.probes.runtime.rbac import probe_namespace, rbac_objects
 
 _RBAC = "rbac.authorization.k8s.io"
 _READ = ("get", "list", "watch")

@@ -1,7 +1,7 @@
 """Wait until a lab's API servers, dataplane, pods, DNS and egress work.
 
-Runs inside the lab, at start-up or as `python -m lab.cluster.readiness FOLDER [SECONDS]`. Checks must be cheap because
-they compete with start-up for CPU.
+Runs inside the lab, at start-up or as `python -m meshproof.lab.cluster.readiness FOLDER [SECONDS]`.
+Checks must be cheap because they compete with start-up for CPU.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from typing import Any
 
 from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
 
-from analysis.formation.members import database_of
-from lab.cluster.profiles import profile_of
-from lab.kube.objects import is_ready
-from lab.kube.reader import AdminReader, UnreadableError
-from lab.runtime import netns
-from lab.runtime.paths import LabFolder
-from lab.topology import API_SERVER_PORT, EGRESS, LabNode, LabRegion, LabTopology
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.cluster.profiles import profile_of
+from meshproof.lab.kube.objects import is_ready
+from meshproof.lab.kube.reader import AdminReader, UnreadableError
+from meshproof.lab.runtime import netns
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.topology import API_SERVER_PORT, EGRESS, LabNode, LabRegion, LabTopology
 
 START_TIMEOUT = timedelta(minutes=4)
 
@@ -181,6 +181,6 @@ def main(folder: LabFolder, timeout: timedelta = START_TIMEOUT) -> int:
 
 if __name__ == "__main__":
     # Profiles raise the NotReadyError of the imported module, which `__main__` would not catch.
-    from lab.cluster import readiness
+    from meshproof.lab.cluster import readiness
 
     sys.exit(readiness.main(LabFolder(Path(sys.argv[1])), *(timedelta(seconds=float(each)) for each in sys.argv[2:])))

@@ -1,3 +1,3 @@
 """The stand-in for CockroachDB: PostgreSQL with Patroni."""
 
-from lab.database.manifests import objects as objects
+from meshproof.lab.database.manifests import objects as objects

@@ -12,13 +12,13 @@ from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from analysis.core.fleet import DatabaseAccess
-from analysis.core.plan import DatabasePlan
-from analysis.formation.members import database_of
-from lab.kube.objects import KubeObject
-from lab.topology import LabTopology
-from provision.addons.credentials import CERTS, DATABASE_CA
-from provision.pki import LOOPBACK, CertificateAuthority, KeyPair, node_certificate_sans, pod_wildcards
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabTopology
+from meshproof.model.fleet import DatabaseAccess
+from meshproof.model.plan import DatabasePlan
+from meshproof.provision.addons.credentials import CERTS, DATABASE_CA
+from meshproof.provision.pki import LOOPBACK, CertificateAuthority, KeyPair, node_certificate_sans, pod_wildcards
 
 SUPERUSER = "root"
 DCS_NAME = "database-store"

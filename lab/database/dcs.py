@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from analysis.core.plan import DatabasePlan
-from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, stateful_set, volume_claim
-from lab.database.certificates import DCS_NAME, DCS_NODE_SECRET
-from lab.database.standin import ETCD_IMAGE, UID
-from lab.kube.objects import KubeObject
-from lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, stateful_set, volume_claim
+from meshproof.lab.database.certificates import DCS_NAME, DCS_NODE_SECRET
+from meshproof.lab.database.standin import ETCD_IMAGE, UID
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.plan import DatabasePlan
 
 CLIENT_PORT, PEER_PORT = 2379, 2380
 

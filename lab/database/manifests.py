@@ -10,13 +10,20 @@ from typing import Any
 
 import yaml
 
-from analysis.core.plan import DatabasePlan
-from lab.cluster.manifests import PAUSE_IMAGE, TOLERATE_ALL, WorkloadSpec, config_map, stateful_set, volume_claim
-from lab.database import dcs, rbac, standin
-from lab.database.certificates import DCS_CLIENT_SECRET
-from lab.database.patroni import configuration
-from lab.kube.objects import KubeObject
-from lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.lab.cluster.manifests import (
+    PAUSE_IMAGE,
+    TOLERATE_ALL,
+    WorkloadSpec,
+    config_map,
+    stateful_set,
+    volume_claim,
+)
+from meshproof.lab.database import dcs, rbac, standin
+from meshproof.lab.database.certificates import DCS_CLIENT_SECRET
+from meshproof.lab.database.patroni import configuration
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.plan import DatabasePlan
 
 DATA_FOLDER = "/cockroach/cockroach-data"
 

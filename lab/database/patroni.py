@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.core.plan import DatabasePlan
-from lab.database.certificates import SUPERUSER
+from meshproof.lab.database.certificates import SUPERUSER
+from meshproof.model.plan import DatabasePlan
 
 _TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
 """Seconds; each is the minimum that Patroni accepts. A failover takes at least the TTL of the leader key."""

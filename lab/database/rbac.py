@@ -6,9 +6,9 @@ actual namespace and the budget uses `policy/v1`.
 
 from __future__ import annotations
 
-from analysis.core.plan import DatabasePlan
-from lab.cluster.manifests import service_account
-from lab.kube.objects import KubeObject
+from meshproof.lab.cluster.manifests import service_account
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.model.plan import DatabasePlan
 
 LABELS = {"app": "cockroachdb"}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from pathlib import Path, PurePosixPath
 
-from lab.database.patroni import MemberPaths
+from meshproof.lab.database.patroni import MemberPaths
 
 POSTGRESQL = "17"
 MEMBER_IMAGE, ETCD_IMAGE = f"lab.test/postgresql-patroni:{POSTGRESQL}", "lab.test/etcd:3.5.16-0"

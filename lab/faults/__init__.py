@@ -12,11 +12,11 @@ from functools import partial
 from importlib import import_module
 from pkgutil import iter_modules
 
-from analysis.core.plan import Cni
-from lab.faults.expectations import SAME_PATHS
-from lab.faults.model import Fault
-from lab.topology import TOPOLOGIES, LabTopology
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM
+from meshproof.lab.faults.expectations import SAME_PATHS
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.topology import TOPOLOGIES, LabTopology
+from meshproof.model.plan import Cni
+from meshproof.provision.lab_options import AWS_CALICO, AZURE_CILIUM
 
 AREAS = (
     "addressing",

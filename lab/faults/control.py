@@ -15,12 +15,12 @@ from kubernetes import client, config
 from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_fixed
 from urllib3.exceptions import HTTPError
 
-from analysis.core.plan import Plan
-from lab import state
-from lab.access import LabAccess, environment
-from lab.faults.model import CommandOutput, FaultError
-from lab.runtime.paths import LabFolder
-from provision.errors import ProvisionError
+from meshproof.lab import state
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.faults.model import CommandOutput, FaultError
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.model.plan import Plan
+from meshproof.provision.errors import ProvisionError
 
 COMMAND_TIMEOUT = timedelta(seconds=30)
 _POLL_S = 0.1
@@ -44,7 +44,7 @@ def wait_for(ready: Callable[[], bool], timeout: timedelta, what: str) -> None:
 
 
 class LabControl:
-    """The implementation of `lab.faults.model.Control` for a running lab."""
+    """The implementation of `meshproof.lab.faults.model.Control` for a running lab."""
 
     def __init__(self, name: str) -> None:
         self._lab = state.find_lab(name)
@@ -133,7 +133,7 @@ class LabControl:
         """
         arguments = str(self.folder.path), str(timeout.total_seconds())
         try:
-            command = self._entry.module_command("lab.cluster.readiness", *arguments)
+            command = self._entry.module_command("meshproof.lab.cluster.readiness", *arguments)
         except ProvisionError as error:
             raise FaultError(str(error)) from error
         # Let the child's timeout expire first, because its error names the failing check.

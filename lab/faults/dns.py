@@ -7,18 +7,25 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from analysis.core.layer import Layer
-from analysis.facts import SecurityRule
-from analysis.formation.members import database_of
-from lab.faults.expectations import DATABASE_POD_DOWN, REMOTE_DNS
-from lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch, Step
-from lab.faults.steps.cloud import add_rule
-from lab.faults.steps.database import stateful_set_path
-from lab.faults.steps.database_client import pod_path
-from lab.faults.steps.node import command_succeeds, drop_in_region, drop_on_node, in_node, node_location, python
-from lab.faults.steps.objects import EditObject, SyncVolumes, all_of, field_equals, item_paths
-from lab.network.cloud import ANY_SOURCE, UDP
-from lab.topology import LabRegion, LabTopology
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.faults.expectations import DATABASE_POD_DOWN, REMOTE_DNS
+from meshproof.lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch, Step
+from meshproof.lab.faults.steps.cloud import add_rule
+from meshproof.lab.faults.steps.database import stateful_set_path
+from meshproof.lab.faults.steps.database_client import pod_path
+from meshproof.lab.faults.steps.node import (
+    command_succeeds,
+    drop_in_region,
+    drop_on_node,
+    in_node,
+    node_location,
+    python,
+)
+from meshproof.lab.faults.steps.objects import EditObject, SyncVolumes, all_of, field_equals, item_paths
+from meshproof.lab.network.cloud import ANY_SOURCE, UDP
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.facts import SecurityRule
+from meshproof.model.layer import Layer
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
 DEPLOYMENT = "/apis/apps/v1/namespaces/kube-system/deployments/coredns"

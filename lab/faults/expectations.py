@@ -80,7 +80,7 @@ NEEDS_UNDERLAY = frozenset(
         *("NET-POL-008", "NET-POL-009", "NET-POL-010", "NET-POL-021", "MESH-CP-018"),
     }
 )
-"""Not run while the underlay between two regions is down; see `fixtures.requirements`."""
+"""Not run while the underlay between two regions is down; see `meshproof.fixtures.requirements`."""
 
 UNDERLAY_DOWN = (
     OVERLAY_DOWN

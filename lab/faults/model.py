@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Plan
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Plan
 
 
 class FaultError(Exception):

@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Cni
-from analysis.formation.members import database_of
-from lab.faults.model import Fault, Patch
-from lab.faults.steps.database import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.faults.model import Fault, Patch
+from meshproof.lab.faults.steps.database import (
     BlockClientFailover,
     PatchPatroniConfig,
     RunSql,
@@ -18,10 +16,12 @@ from lab.faults.steps.database import (
     kill_on_peer_loss,
     stateful_set_path,
 )
-from lab.faults.steps.database_client import member_tags, pod_path
-from lab.faults.steps.node import stop_forwarding, while_down
-from lab.faults.steps.objects import all_of, field_equals
-from lab.topology import API_SERVER_PORT, LabTopology
+from meshproof.lab.faults.steps.database_client import member_tags, pod_path
+from meshproof.lab.faults.steps.node import stop_forwarding, while_down
+from meshproof.lab.faults.steps.objects import all_of, field_equals
+from meshproof.lab.topology import API_SERVER_PORT, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni
 
 _BGP_PORT = 179
 _ASYNCHRONOUS = {"synchronous_mode": False, "synchronous_mode_strict": False}

@@ -8,13 +8,11 @@ from typing import Any, cast
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from analysis.core.layer import Layer
-from analysis.core.plan import DatabasePlan
-from analysis.formation.members import database_of
-from analysis.tls.certificates import planned_sans
-from lab.faults.expectations import SQL_WRITES, ids
-from lab.faults.model import Control, Delete, Fault, Step
-from lab.faults.steps.database import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.tls.certificates import planned_sans
+from meshproof.lab.faults.expectations import SQL_WRITES, ids
+from meshproof.lab.faults.model import Control, Delete, Fault, Step
+from meshproof.lab.faults.steps.database import (
     HBA_FILE,
     RELOAD,
     IssuedCertificate,
@@ -28,10 +26,12 @@ from lab.faults.steps.database import (
     stateful_set_path,
     succeeds_in_container,
 )
-from lab.faults.steps.database_client import query_returns
-from lab.faults.steps.objects import EditObject, EditSecret, SecretData, SyncVolumes
-from lab.faults.steps.untrusted_ca import untrusted_ca_pem
-from lab.topology import LabRegion, LabTopology
+from meshproof.lab.faults.steps.database_client import query_returns
+from meshproof.lab.faults.steps.objects import EditObject, EditSecret, SecretData, SyncVolumes
+from meshproof.lab.faults.steps.untrusted_ca import untrusted_ca_pem
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import DatabasePlan
 
 Issuer = Callable[[Control], IssuedCertificate]
 

@@ -21,9 +21,9 @@ from typing import Any, Self, TypeAlias
 
 import aiohttp
 
-from lab.kube.objects import KubeObject as KubeObject
-from lab.kube.objects import Resource as Resource
-from lab.runtime import netns as namespaces
+from meshproof.lab.kube.objects import KubeObject as KubeObject
+from meshproof.lab.kube.objects import Resource as Resource
+from meshproof.lab.runtime import netns as namespaces
 
 log = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ import secrets
 from collections.abc import Mapping
 from pathlib import Path
 
-from lab.runtime.identities import IDENTITIES, ApiIdentity, ClusterPki
-from provision.files import write_secret
-from provision.pki import CertificateAuthority
+from meshproof.lab.runtime.identities import IDENTITIES, ApiIdentity, ClusterPki
+from meshproof.provision.files import write_secret
+from meshproof.provision.pki import CertificateAuthority
 
 
 def create_cluster_pki(folder: Path, region: str) -> ClusterPki:

@@ -8,8 +8,8 @@ import ssl
 from typing import Any
 from urllib.parse import urlsplit
 
-from lab.runtime.identities import ADMIN, ClusterPki
-from lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.identities import ADMIN, ClusterPki
+from meshproof.lab.runtime.paths import LabFolder
 
 _TIMEOUT_S = 5.0
 

@@ -14,23 +14,23 @@ from functools import partial
 from pathlib import Path
 from typing import Any, get_args
 
-from analysis.core.fleet import ClusterHandle
-from analysis.core.plan import Cni
-from lab.calico.authentication import supports_tcp_md5
-from lab.kubeadm import images, rootfs
-from lab.kubeadm.settings import KubeadmSettings
-from lab.runtime.paths import LabFolder
-from lab.topology import LabTopology
-from provision.addons import calico, cilium, cockroachdb
-from provision.addons.cluster import Chart
-from provision.addons.stage import install_addons
-from provision.environment.file import load_environment
-from provision.environment.sections.addons import Addon, AddonSettings
-from provision.errors import ProvisionError
-from provision.lab_options import KUBEADM_OPERATOR
-from provision.progress import NoProgress, Progress
-from provision.steps import Step, StepContext, StepRunner
-from storage.cache import cache_directory
+from meshproof.lab.calico.authentication import supports_tcp_md5
+from meshproof.lab.kubeadm import images, rootfs
+from meshproof.lab.kubeadm.settings import KubeadmSettings
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.topology import LabTopology
+from meshproof.model.fleet import ClusterHandle
+from meshproof.model.plan import Cni
+from meshproof.provision.addons import calico, cilium, cockroachdb
+from meshproof.provision.addons.cluster import Chart
+from meshproof.provision.addons.stage import install_addons
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.sections.addons import Addon, AddonSettings
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.lab_options import KUBEADM_OPERATOR
+from meshproof.provision.progress import NoProgress, Progress
+from meshproof.provision.steps import Step, StepContext, StepRunner
+from meshproof.storage.cache import cache_directory
 
 _PULL_TIMEOUT_S = 1800
 

@@ -1,6 +1,6 @@
 """Run the API server relays of a kubeadm lab, and its simulated CNI or NetworkPolicy enforcers.
 
-Usage: `python -m lab.kubeadm.agents FOLDER FD...`, with one listener on the host's loopback per region.
+Usage: `python -m meshproof.lab.kubeadm.agents FOLDER FD...`, with one listener on the host's loopback per region.
 Connections are relayed from the administrator's address through the internet gateway and security group.
 """
 
@@ -15,14 +15,14 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-from analysis.core.plan import Cni
-from lab.kube.client import ApiClient
-from lab.kubeadm import mesh, relay, remote_pods
-from lab.kubeadm.network_policy import Enforcer, name_pod_namespaces
-from lab.runtime import netns
-from lab.runtime.identities import ADMIN, ApiIdentity, ClusterPki
-from lab.runtime.paths import LabFolder
-from lab.topology import API_SERVER_PORT, INTERNET, LabRegion, LabTopology
+from meshproof.lab.kube.client import ApiClient
+from meshproof.lab.kubeadm import mesh, relay, remote_pods
+from meshproof.lab.kubeadm.network_policy import Enforcer, name_pod_namespaces
+from meshproof.lab.runtime import netns
+from meshproof.lab.runtime.identities import ADMIN, ApiIdentity, ClusterPki
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.topology import API_SERVER_PORT, INTERNET, LabRegion, LabTopology
+from meshproof.model.plan import Cni
 
 
 async def _serve(

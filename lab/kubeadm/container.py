@@ -6,23 +6,23 @@ import os
 import sys
 from functools import partial
 
-from analysis.core.plan import Cni, Encapsulation
-from lab.cluster import readiness
-from lab.kube.reader import UnreadableError
-from lab.kubeadm import addons, nodes, rootfs, routes, workloads
-from lab.kubeadm.settings import InstallStage, KubeadmSettings
-from lab.network import fabric
-from lab.runtime import netns
-from lab.runtime.paths import LabFolder
-from lab.runtime.stages import Stage
-from lab.runtime.supervisor import ContainerConfig, Daemon, StartError, Supervisor
-from lab.topology import INTERNET, LabNode, LabRegion
-from provision.bootstrap.cluster import bootstrap
-from provision.bootstrap.ssh import RemoteHost
-from provision.cluster_spec import ClusterSpec
-from provision.errors import ProvisionError
-from provision.progress import NoProgress
-from provision.steps import Step, StepRunner
+from meshproof.lab.cluster import readiness
+from meshproof.lab.kube.reader import UnreadableError
+from meshproof.lab.kubeadm import addons, nodes, rootfs, routes, workloads
+from meshproof.lab.kubeadm.settings import InstallStage, KubeadmSettings
+from meshproof.lab.network import fabric
+from meshproof.lab.runtime import netns
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.stages import Stage
+from meshproof.lab.runtime.supervisor import ContainerConfig, Daemon, StartError, Supervisor
+from meshproof.lab.topology import INTERNET, LabNode, LabRegion
+from meshproof.model.plan import Cni, Encapsulation
+from meshproof.provision.bootstrap.cluster import bootstrap
+from meshproof.provision.bootstrap.ssh import RemoteHost
+from meshproof.provision.cluster_spec import ClusterSpec
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.steps import Step, StepRunner
 
 
 class LabContainer:
@@ -47,16 +47,18 @@ class LabContainer:
         nodes.write_disks(self._folder, self._topology)
 
     def _start_nodes(self) -> None:
-        self._supervisor.start(Daemon("internet", "lab.network.internet"))
-        self._supervisor.start(Daemon("resolver", "lab.network.resolver", (str(self._topology.plan.external_name),)))
+        self._supervisor.start(Daemon("internet", "meshproof.lab.network.internet"))
+        self._supervisor.start(
+            Daemon("resolver", "meshproof.lab.network.resolver", (str(self._topology.plan.external_name),))
+        )
         if self._topology.wide_area:
-            self._supervisor.start(Daemon("wide-area", "lab.network.wide_area", (str(self._folder.path),)))
+            self._supervisor.start(Daemon("wide-area", "meshproof.lab.network.wide_area", (str(self._folder.path),)))
         if self._topology.encapsulation is Encapsulation.IPIP:
             self._supervisor.start(
-                Daemon("ipip", "lab.kubeadm.ipip", tuple(node.netns for node in self._topology.nodes))
+                Daemon("ipip", "meshproof.lab.kubeadm.ipip", tuple(node.netns for node in self._topology.nodes))
             )
         arguments = (str(self._folder.path), *map(str, self._listeners))
-        self._supervisor.start(Daemon("agents", "lab.kubeadm.agents", arguments, listeners=True))
+        self._supervisor.start(Daemon("agents", "meshproof.lab.kubeadm.agents", arguments, listeners=True))
         for node in self._topology.nodes:
             self._supervisor.fork(node.name, partial(self._run_node, node))
         self._supervisor.fork("bootstrap", self._install)

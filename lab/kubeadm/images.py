@@ -15,14 +15,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lab.calico import seed as calico
-from lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
-from lab.cilium import seed as cilium
-from lab.cluster.manifests import PAUSE_IMAGE
-from lab.database import standin
-from lab.kubeadm.rootfs import COREDNS, KUBERNETES
-from provision.errors import ProvisionError
-from provision.lab_options import IMAGES_VARIABLE
+from meshproof.lab.calico import seed as calico
+from meshproof.lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
+from meshproof.lab.cilium import seed as cilium
+from meshproof.lab.cluster.manifests import PAUSE_IMAGE
+from meshproof.lab.database import standin
+from meshproof.lab.kubeadm.rootfs import COREDNS, KUBERNETES
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.lab_options import IMAGES_VARIABLE
 
 PYTHON = "docker.io/library/python:3.12-slim"  # the default probe image, by name only
 

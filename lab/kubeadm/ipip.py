@@ -1,6 +1,6 @@
 """Provide `tunl0` on the nodes: the kernel's IP-in-IP device (RFC 2003) or, without that module, a TUN relay.
 
-Usage, inside the lab: `python -m lab.kubeadm.ipip NETNS...`.
+Usage, inside the lab: `python -m meshproof.lab.kubeadm.ipip NETNS...`.
 
 The relay sends real IP-in-IP through a raw socket, so routes, filters and captures are those of the kernel's device.
 Unlike it, the relay uses only the first next hop of a route, and does not report a lower path MTU to the sender.
@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-from lab.runtime import kernel, netns
+from meshproof.lab.runtime import kernel, netns
 
 DEVICE = "tunl0"
 _TUNSETIFF, _TUNSETLINK, _IFF_TUN_NO_PI, _ARPHRD_TUNNEL = 0x400454CA, 0x400454CD, 0x1001, 768

@@ -17,19 +17,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from analysis.core.plan import Cni
-from lab.cluster import rbac
-from lab.cluster.manifests import host_path, namespace, service_account
-from lab.cluster.mesh import PodNetwork
-from lab.cluster.profiles import profile_of
-from lab.kube.client import PODS, ApiClient, KubeObject
-from lab.kubeadm import cni_plugin
-from lab.kubeadm.images import CNI_PLUGIN
-from lab.kubeadm.power import node_roots
-from lab.runtime import netns
-from lab.runtime.identities import ADMIN, ApiIdentity
-from lab.runtime.paths import host_tree
-from lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.lab.cluster import rbac
+from meshproof.lab.cluster.manifests import host_path, namespace, service_account
+from meshproof.lab.cluster.mesh import PodNetwork
+from meshproof.lab.cluster.profiles import profile_of
+from meshproof.lab.kube.client import PODS, ApiClient, KubeObject
+from meshproof.lab.kubeadm import cni_plugin
+from meshproof.lab.kubeadm.images import CNI_PLUGIN
+from meshproof.lab.kubeadm.power import node_roots
+from meshproof.lab.runtime import netns
+from meshproof.lab.runtime.identities import ADMIN, ApiIdentity
+from meshproof.lab.runtime.paths import host_tree
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.plan import Cni
 
 log = logging.getLogger(__name__)
 

@@ -14,17 +14,17 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
-from lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint
-from lab.calico.policy.endpoints import pod_endpoints
-from lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
-from lab.calico.policy.objects import builtin_tiers
-from lab.calico.resources import read_all
-from lab.kube.client import NAMESPACES, PODS, ApiClient, Reflector, synced
-from lab.kubeadm.power import node_roots
-from lab.policy.rules import PodRules
-from lab.policy.table import policy_table
-from lab.runtime import kernel, netns
-from lab.topology import LabRegion, LabTopology
+from meshproof.lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint
+from meshproof.lab.calico.policy.endpoints import pod_endpoints
+from meshproof.lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
+from meshproof.lab.calico.policy.objects import builtin_tiers
+from meshproof.lab.calico.resources import read_all
+from meshproof.lab.kube.client import NAMESPACES, PODS, ApiClient, Reflector, synced
+from meshproof.lab.kubeadm.power import node_roots
+from meshproof.lab.policy.rules import PodRules
+from meshproof.lab.policy.table import policy_table
+from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.topology import LabRegion, LabTopology
 
 log = logging.getLogger(__name__)
 

@@ -10,16 +10,16 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from lab.cluster.dns import corefile
-from lab.cluster.manifests import config_map
-from lab.kubeadm import images, mesh
-from lab.kubeadm.settings import KubeadmSettings
-from lab.network.resolver import RESOLV_CONF
-from lab.runtime import netns
-from lab.runtime.paths import LabFolder, host_tree
-from lab.topology import LabNode, LabTopology
-from provision.cluster_spec import Host
-from provision.files import write_secret
+from meshproof.lab.cluster.dns import corefile
+from meshproof.lab.cluster.manifests import config_map
+from meshproof.lab.kubeadm import images, mesh
+from meshproof.lab.kubeadm.settings import KubeadmSettings
+from meshproof.lab.network.resolver import RESOLV_CONF
+from meshproof.lab.runtime import netns
+from meshproof.lab.runtime.paths import LabFolder, host_tree
+from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.provision.cluster_spec import Host
+from meshproof.provision.files import write_secret
 
 USER = "ubuntu"
 """As on a cloud image, so that the bootstrap stage goes through sudo."""

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from analysis.core.plan import DatabasePlan
-from lab.cluster.manifests import service_account
-from lab.kube.objects import KubeObject
-from lab.kubeadm.images import PYTHON
-from lab.topology import OPERATOR
-from provision.addons.manifests import deployment, grant, manifest
+from meshproof.lab.cluster.manifests import service_account
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.kubeadm.images import PYTHON
+from meshproof.lab.topology import OPERATOR
+from meshproof.model.plan import DatabasePlan
+from meshproof.provision.addons.manifests import deployment, grant, manifest
 
 NODE_TLS, CLIENT_TLS = "cockroachdb-node-tls", "cockroachdb-root-tls"
 """Secret names that the plan does not declare, so that the suite has to discover them."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from lab.runtime.paths import host_tree
-from lab.topology import LabNode
+from meshproof.lab.runtime.paths import host_tree
+from meshproof.lab.topology import LabNode
 
 
 def power_off(nodes: Iterable[LabNode]) -> str:

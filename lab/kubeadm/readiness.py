@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import socket
 
-from lab.cluster.readiness import NotReadyError
-from lab.runtime import netns
-from lab.topology import LabNode, LabTopology
+from meshproof.lab.cluster.readiness import NotReadyError
+from meshproof.lab.runtime import netns
+from meshproof.lab.topology import LabNode, LabTopology
 
 
 def check_node(topology: LabTopology, node: LabNode) -> None:

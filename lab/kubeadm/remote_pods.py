@@ -9,14 +9,14 @@ import asyncio
 import logging
 from collections.abc import Mapping
 
-from analysis.core.plan import Plan, PolicyRole, RegionPlan
-from analysis.formation.members import database_of
-from lab.calico.policy.kubernetes import NETWORK_POLICIES
-from lab.kube.client import ApiClient, ApiError
-from lab.kube.objects import KubeObject
-from lab.kubeadm.network_policy import POLL_S, Enforcer
-from lab.topology import policy_in
-from provision.addons.policy import kubernetes_policy
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.calico.policy.kubernetes import NETWORK_POLICIES
+from meshproof.lab.kube.client import ApiClient, ApiError
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.kubeadm.network_policy import POLL_S, Enforcer
+from meshproof.lab.topology import policy_in
+from meshproof.model.plan import Plan, PolicyRole, RegionPlan
+from meshproof.provision.addons.policy import kubernetes_policy
 
 log = logging.getLogger(__name__)
 

@@ -1,6 +1,6 @@
 """The nodes' root file system: Debian packages and pinned conda-forge programs, built once into a cache.
 
-`python -m lab.kubeadm.rootfs` builds it ahead of time and prints its path.
+`python -m meshproof.lab.kubeadm.rootfs` builds it ahead of time and prints its path.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from pathlib import Path
 
 from filelock import FileLock
 
-from lab.database.standin import POSTGRESQL
-from lab.runtime.host import check_host, search_path
-from provision.errors import ProvisionError
-from provision.progress import Progress
-from provision.steps import ProgressLog, Step, StepContext, StepRunner
-from storage.cache import cache_directory
+from meshproof.lab.database.standin import POSTGRESQL
+from meshproof.lab.runtime.host import check_host, search_path
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.progress import Progress
+from meshproof.provision.steps import ProgressLog, Step, StepContext, StepRunner
+from meshproof.storage.cache import cache_directory
 
 KUBERNETES, COREDNS, CNI_PLUGINS = "1.34.3", "1.8.4", "1.3.0"
 

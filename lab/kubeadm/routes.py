@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.network.fabric import netlink, peering_ends
-from lab.topology import LabRegion, LabTopology
+from meshproof.lab.network.fabric import netlink, peering_ends
+from meshproof.lab.topology import LabRegion, LabTopology
 
 
 def vpc_routes(topology: LabTopology, region: LabRegion) -> Iterator[tuple[IPv4Network, IPv4Address]]:

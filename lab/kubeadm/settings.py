@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 
-from lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.paths import LabFolder
 
 
 class InstallStage(StrEnum):

@@ -1,6 +1,6 @@
 """Install RBAC, storage, the simulated CNI, the database, its policy and sample pods in a kubeadm lab.
 
-In a lab started with `--until`, run `python -m lab.kubeadm.workloads FOLDER`.
+In a lab started with `--until`, run `python -m meshproof.lab.kubeadm.workloads FOLDER`.
 """
 
 from __future__ import annotations
@@ -10,20 +10,27 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from analysis.core.plan import Cni
-from analysis.formation.members import database_of
-from lab import database
-from lab.cluster import dns, rbac
-from lab.cluster.manifests import local_volume, namespace, sample_pod, service_account, storage_class, volume_claim
-from lab.database import standin
-from lab.kube.objects import KubeObject
-from lab.kubeadm import mesh, operator, remote_pods
-from lab.runtime.namespace_exec import command_at
-from lab.runtime.paths import LabFolder
-from lab.topology import LabRegion, LabTopology
-from provision.errors import ProvisionError
-from provision.progress import NoProgress
-from provision.steps import Step, StepContext, StepRunner
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab import database
+from meshproof.lab.cluster import dns, rbac
+from meshproof.lab.cluster.manifests import (
+    local_volume,
+    namespace,
+    sample_pod,
+    service_account,
+    storage_class,
+    volume_claim,
+)
+from meshproof.lab.database import standin
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.kubeadm import mesh, operator, remote_pods
+from meshproof.lab.runtime.namespace_exec import command_at
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.plan import Cni
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.steps import Step, StepContext, StepRunner
 
 _APPLY = ("kubectl", "apply", "--server-side", "--force-conflicts", "--validate=false", "--filename=-")
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
-from analysis.core.plan import Cni
-from analysis.facts import SecurityGroup, SecurityRule
-from lab.topology import ADMIN_ADDRESS, AZURE, CILIUM_PORT, INTERNET, VXLAN_PORT, LabRegion, LabTopology
+from meshproof.lab.topology import ADMIN_ADDRESS, AZURE, CILIUM_PORT, INTERNET, VXLAN_PORT, LabRegion, LabTopology
+from meshproof.model.facts import SecurityGroup, SecurityRule
+from meshproof.model.plan import Cni
 
 SUBNET_BRIDGE = "subnet"
 """The router's bridge that connects the region's nodes."""

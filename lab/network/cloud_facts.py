@@ -9,20 +9,7 @@ from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from itertools import product
 from typing import Any
 
-from analysis.facts import (
-    CloudNetworks,
-    CloudRoute,
-    CloudVpc,
-    Gap,
-    Instance,
-    InternetGateway,
-    PeeringEnd,
-    RouteTable,
-    RouteTarget,
-    SecurityGroup,
-    SecurityRule,
-)
-from lab.network.cloud import (
+from meshproof.lab.network.cloud import (
     ANY_SOURCE,
     CHECKED,
     FIRST_BUILTIN_PRIORITY,
@@ -35,8 +22,21 @@ from lab.network.cloud import (
     UDP,
     VNET_ACCESS,
 )
-from lab.topology import AZURE, INTERNET
-from provision.json_documents import json_documents
+from meshproof.lab.topology import AZURE, INTERNET
+from meshproof.model.facts import (
+    CloudNetworks,
+    CloudRoute,
+    CloudVpc,
+    Gap,
+    Instance,
+    InternetGateway,
+    PeeringEnd,
+    RouteTable,
+    RouteTarget,
+    SecurityGroup,
+    SecurityRule,
+)
+from meshproof.provision.json_documents import json_documents
 
 _COMMANDS = (
     "ip -j -4 route show",

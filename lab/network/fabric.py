@@ -16,11 +16,19 @@ from pathlib import Path
 from socket import if_nametoindex
 from typing import Any
 
-from analysis.core.plan import Encapsulation
-from lab.network import cloud
-from lab.network.cloud import SUBNET_BRIDGE
-from lab.runtime import kernel, netns
-from lab.topology import ADMIN_ADDRESS, EGRESS, INTERNET, UNAUTHORIZED_ADDRESS, UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.lab.network import cloud
+from meshproof.lab.network.cloud import SUBNET_BRIDGE
+from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.topology import (
+    ADMIN_ADDRESS,
+    EGRESS,
+    INTERNET,
+    UNAUTHORIZED_ADDRESS,
+    UNDERLAY_MTU,
+    LabRegion,
+    LabTopology,
+)
+from meshproof.model.plan import Encapsulation
 
 NODE_INTERFACE = "eth0"
 

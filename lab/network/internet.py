@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 import socketserver
 
-from lab.runtime import netns
-from lab.topology import EGRESS, INTERNET
+from meshproof.lab.runtime import netns
+from meshproof.lab.topology import EGRESS, INTERNET
 
 _DRAIN_TIMEOUT_S = 2.0
 

@@ -1,6 +1,7 @@
 """The upstream DNS resolver in the lab nodes' /etc/resolv.conf.
 
-`python -m lab.network.resolver NAME` resolves NAME to the egress target and returns NXDOMAIN for all other names.
+`python -m meshproof.lab.network.resolver NAME` resolves NAME to the egress target and returns NXDOMAIN for
+all other names.
 """
 
 from __future__ import annotations
@@ -9,8 +10,8 @@ import os
 import sys
 from ipaddress import IPv4Address
 
-from lab.runtime import kernel, netns
-from lab.topology import EGRESS, INTERNET
+from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.topology import EGRESS, INTERNET
 
 ADDRESS = IPv4Address("198.51.100.53")
 RESOLV_CONF = f"nameserver {ADDRESS}\n"

@@ -1,6 +1,6 @@
 """Carry the peerings of a wide-area lab: a relay that delays frames between two TAP devices. Many kernels lack netem.
 
-Usage, inside the lab: `python -m lab.network.wide_area FOLDER`.
+Usage, inside the lab: `python -m meshproof.lab.network.wide_area FOLDER`.
 
 Like a cloud's backbone, it hashes each flow onto one of several paths of different length, and keeps the order of the
 packets on a path. It sees only outer headers, so all IP-in-IP packets from one node to another take the same path.
@@ -23,8 +23,8 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-from lab.runtime import kernel, netns
-from lab.runtime.paths import LabFolder
+from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.runtime.paths import LabFolder
 
 PATH_DELAYS = (0.030, 0.031, 0.032, 0.034)
 """The one-way delay of each path, in seconds."""

@@ -1,5 +1,5 @@
 """Enforce network policy on lab nodes with nftables, for any CNI.
 
 Each CNI package compiles its policies to the types in `rules`, and `table` renders those. No code is shared with
-`analysis.policy`, so that a bug in one cannot mask a bug in the other.
+`meshproof.analysis.policy`, so that a bug in one cannot mask a bug in the other.
 """

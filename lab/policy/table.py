@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Network, collapse_addresses
 
-from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
+from meshproof.lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
 
 _PORT_PROTOCOLS = "{ tcp, udp, sctp }"
 _MAX_COMMENT_BYTES = 127

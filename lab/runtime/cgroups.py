@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TextIO
 
-from provision.errors import ProvisionError
+from meshproof.provision.errors import ProvisionError
 
 ROOT = Path("/sys/fs/cgroup")
 INOTIFY_LIMIT = Path("/proc/sys/fs/inotify/max_user_instances")

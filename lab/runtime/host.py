@@ -1,7 +1,7 @@
 """Check that this host can run a lab.
 
-`python -m lab.runtime.host` runs the checks that no installation can fix. It needs only the standard library, so that
-tools/setup.sh can run it first.
+`python -m meshproof.lab.runtime.host` runs the checks that no installation can fix. It needs only the standard
+library, so that .ci/setup.sh can run it first.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ import sys
 from functools import cache
 from pathlib import Path
 
-from lab.runtime import cgroups
-from provision.errors import ProvisionError
+from meshproof.lab.runtime import cgroups
+from meshproof.provision.errors import ProvisionError
 
 NAMESPACES = ("--net", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private")
 """The `unshare` options of a lab's container."""
 
-_AS_ROOT = Path(__file__).parents[2] / "tools/as-root.sh"
+_AS_ROOT = Path(__file__).resolve().parents[2] / ".ci/as-root.sh"
 _SBIN_DIRECTORIES = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 _DEMO = "; `meshproof demo` (in a clone: `make demo`) shows the reports without a lab"
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 
-from lab.runtime import netns
+from meshproof.lab.runtime import netns
 
 _PRIORITIES = count()
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from lab.runtime import netns
-from lab.runtime.paths import host_tree
+from meshproof.lab.runtime import netns
+from meshproof.lab.runtime.paths import host_tree
 
 _ENTER_NODE = """\
 if [ -e "$1/pid" ]; then

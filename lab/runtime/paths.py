@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.topology import LabTopology, topology_from_spec
+from meshproof.lab.topology import LabTopology, topology_from_spec
 
 RUNTIME_DIR = Path("/run/lab")
 """On the container's private tmpfs."""

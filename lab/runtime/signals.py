@@ -1,7 +1,7 @@
 """Stop or resume all processes of lab pods, and wait for the signal to take effect.
 
-Usage, inside the lab: `python -m lab.runtime.signals STOP|CONT PREFIX...`. Prefixes match netns names, which have
-the form "REGION.NAMESPACE.POD". Pause processes are not signalled.
+Usage, inside the lab: `python -m meshproof.lab.runtime.signals STOP|CONT PREFIX...`. Prefixes match netns names,
+which have the form "REGION.NAMESPACE.POD". Pause processes are not signalled.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 
 from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
-from lab.runtime.netns import NETNS_DIR
+from meshproof.lab.runtime.netns import NETNS_DIR
 
 TIMEOUT = timedelta(seconds=10)
 _POLL_INTERVAL_S = 0.01

@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 
-from lab.runtime import kernel
-from lab.runtime.netns import NETNS_DIR
-from lab.runtime.paths import RUNTIME_DIR, LabFolder
-from lab.runtime.stages import Stage, StageRecord, record
+from meshproof.lab.runtime import kernel
+from meshproof.lab.runtime.netns import NETNS_DIR
+from meshproof.lab.runtime.paths import RUNTIME_DIR, LabFolder
+from meshproof.lab.runtime.stages import Stage, StageRecord, record
 
 DETACH = b"stay"
 """Sent on the launcher's pipe to keep the lab running after the launcher exits."""

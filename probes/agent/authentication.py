@@ -7,9 +7,9 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.outcomes import DROPPED
-from probes.agent.postgres import PG_TLS_REQUEST, log_in
-from probes.agent.tls import connect_target, receive_within, start_tls
+from meshproof.probes.agent.outcomes import DROPPED
+from meshproof.probes.agent.postgres import PG_TLS_REQUEST, log_in
+from meshproof.probes.agent.tls import connect_target, receive_within, start_tls
 
 
 def authenticate(operation: dict[str, Any], deadline: float) -> dict[str, Any]:

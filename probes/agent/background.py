@@ -9,7 +9,7 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
+from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 
 class Daemon:

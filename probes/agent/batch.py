@@ -7,8 +7,8 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.outcomes import INCONCLUSIVE, OPEN
-from probes.agent.scheduling import SCHEDULING_TICK, SchedulingDelay
+from meshproof.probes.agent.outcomes import INCONCLUSIVE, OPEN
+from meshproof.probes.agent.scheduling import SCHEDULING_TICK, SchedulingDelay
 
 
 class Batch:

@@ -7,10 +7,10 @@ import struct
 import time
 from typing import Any, Callable
 
-from probes.agent.background import Daemon, start_daemon
-from probes.agent.linux import SO_TIMESTAMPNS
-from probes.agent.netlink import lookup_route, parse_route
-from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
+from meshproof.probes.agent.background import Daemon, start_daemon
+from meshproof.probes.agent.linux import SO_TIMESTAMPNS
+from meshproof.probes.agent.netlink import lookup_route, parse_route
+from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 ETH_P_ALL = 3
 SOL_PACKET, PACKET_STATISTICS = 263, 6

@@ -10,10 +10,17 @@ import time
 from collections import deque
 from typing import Any
 
-from probes.agent.batch import Batch, EventLoop
-from probes.agent.linux import IP_TTL, SO_TIMESTAMPNS
-from probes.agent.outcomes import DROPPED, OPEN, IcmpError, classify_errno, classify_icmp_error, read_error_queue
-from probes.agent.sockets import BUFFER, enable_error_queue, family_of
+from meshproof.probes.agent.batch import Batch, EventLoop
+from meshproof.probes.agent.linux import IP_TTL, SO_TIMESTAMPNS
+from meshproof.probes.agent.outcomes import (
+    DROPPED,
+    OPEN,
+    IcmpError,
+    classify_errno,
+    classify_icmp_error,
+    read_error_queue,
+)
+from meshproof.probes.agent.sockets import BUFFER, enable_error_queue, family_of
 
 
 class DatagramBatch(Batch):

@@ -1,4 +1,4 @@
-"""Replace the parts of a table that the runner already has by their digests. See `probes.runtime.tables`."""
+"""Replace the parts of a table that the runner already has by their digests. See `meshproof.probes.runtime.tables`."""
 
 from __future__ import annotations
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-from probes.agent.datagrams import DatagramBatch
-from probes.agent.dns_messages import build_dns_query, parse_dns_response
-from probes.agent.outcomes import INCONCLUSIVE, OPEN
-from probes.agent.protocols import Exchange
+from meshproof.probes.agent.datagrams import DatagramBatch
+from meshproof.probes.agent.dns_messages import build_dns_query, parse_dns_response
+from meshproof.probes.agent.outcomes import INCONCLUSIVE, OPEN
+from meshproof.probes.agent.protocols import Exchange
 
 
 class DnsOverTcp(Exchange):

@@ -10,9 +10,9 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.background import Daemon, query_daemon, start_daemon
-from probes.agent.linux import RESET_ON_CLOSE
-from probes.agent.sockets import family_of, hold_path
+from meshproof.probes.agent.background import Daemon, query_daemon, start_daemon
+from meshproof.probes.agent.linux import RESET_ON_CLOSE
+from meshproof.probes.agent.sockets import family_of, hold_path
 
 TCP_STATE = struct.Struct("=B23xI24xII40xI16xQQ8xII16xQQ32xI")
 TCP_STATE_FIELDS = (

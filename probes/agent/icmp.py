@@ -6,9 +6,9 @@ import socket
 import struct
 from typing import Any
 
-from probes.agent.datagrams import TOKEN, DatagramBatch
-from probes.agent.linux import IP_RECVTTL, IP_TTL
-from probes.agent.outcomes import ICMP_ECHO, ICMP_ECHO_REPLY, ICMPV6_ECHO, ICMPV6_ECHO_REPLY, OPEN
+from meshproof.probes.agent.datagrams import TOKEN, DatagramBatch
+from meshproof.probes.agent.linux import IP_RECVTTL, IP_TTL
+from meshproof.probes.agent.outcomes import ICMP_ECHO, ICMP_ECHO_REPLY, ICMPV6_ECHO, ICMPV6_ECHO_REPLY, OPEN
 
 
 class IcmpBatch(DatagramBatch):

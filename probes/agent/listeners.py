@@ -7,8 +7,8 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.background import Daemon, query_daemon, start_daemon
-from probes.agent.sockets import BUFFER, family_of, hold_path
+from meshproof.probes.agent.background import Daemon, query_daemon, start_daemon
+from meshproof.probes.agent.sockets import BUFFER, family_of, hold_path
 
 BACKLOG = 4096
 MAX_ECHO = 512  # bytes; keeps a UDP reply below any path MTU

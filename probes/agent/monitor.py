@@ -8,12 +8,12 @@ import sys
 import time
 from typing import Any
 
-from probes.agent.batch import EventLoop
-from probes.agent.outcomes import OPEN
-from probes.agent.probing import make_batch
-from probes.agent.protocols import check_greeting
-from probes.agent.sockets import CONTROL_TIMEOUT, connect
-from probes.agent.transfer import TCP_INFO_BYTES_ACKED, read_line, tcp_info
+from meshproof.probes.agent.batch import EventLoop
+from meshproof.probes.agent.outcomes import OPEN
+from meshproof.probes.agent.probing import make_batch
+from meshproof.probes.agent.protocols import check_greeting
+from meshproof.probes.agent.sockets import CONTROL_TIMEOUT, connect
+from meshproof.probes.agent.transfer import TCP_INFO_BYTES_ACKED, read_line, tcp_info
 
 ROUND_MARK = b"\x1eROUND "
 """Prefix of a streamed sample on stdout."""

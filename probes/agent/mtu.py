@@ -7,15 +7,15 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, EventLoop
-from probes.agent.datagrams import DatagramBatch
-from probes.agent.icmp import IcmpBatch
-from probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DO, IP_PMTUDISC_PROBE
-from probes.agent.netlink import RTM_GETLINK, dump, lookup_route, parse_link, parse_route
-from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, REFUSED, IcmpError
-from probes.agent.protocols import GreetingExchange
-from probes.agent.tcp import TcpBatch
-from probes.agent.udp import UdpBatch
+from meshproof.probes.agent.batch import Batch, EventLoop
+from meshproof.probes.agent.datagrams import DatagramBatch
+from meshproof.probes.agent.icmp import IcmpBatch
+from meshproof.probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DO, IP_PMTUDISC_PROBE
+from meshproof.probes.agent.netlink import RTM_GETLINK, dump, lookup_route, parse_link, parse_route
+from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, REFUSED, IcmpError
+from meshproof.probes.agent.protocols import GreetingExchange
+from meshproof.probes.agent.tcp import TcpBatch
+from meshproof.probes.agent.udp import UdpBatch
 
 IP_HEADER, TRANSPORT_HEADER = 20, 8  # UDP and ICMP echo alike
 LARGEST_PACKET = 65535  # the loopback MTU is one byte larger

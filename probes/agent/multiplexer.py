@@ -1,4 +1,4 @@
-r"""Serve concurrent requests over one exec stream, each in a forked child. `kube.multiplex` is the other end.
+r"""Serve concurrent requests over one exec stream, each in a forked child. `meshproof.kube.multiplex` is the other end.
 
 Frames in both directions are `\x1eDATA <request id> <length>\n` and that many bytes of a child's stdin or stdout. A
 frame with a higher id than all before starts a child; `\x1eEXIT <request id> <exit code>\n` reports its end.
@@ -13,7 +13,7 @@ import socket
 import sys
 from typing import Any
 
-from probes.agent.run import main
+from meshproof.probes.agent.run import main
 
 MULTIPLEXER_IDLE_MS = 900_000
 MULTIPLEXER_READ = 1 << 16

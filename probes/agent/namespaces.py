@@ -7,8 +7,16 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.mtu import local_mtus
-from probes.agent.netlink import RTM_GETLINK, decode_u32, dump, lookup_route, parse_attributes, parse_link, parse_route
+from meshproof.probes.agent.mtu import local_mtus
+from meshproof.probes.agent.netlink import (
+    RTM_GETLINK,
+    decode_u32,
+    dump,
+    lookup_route,
+    parse_attributes,
+    parse_link,
+    parse_route,
+)
 
 CLONE_NEWNET = 0x40000000
 IFLA_LINK, IFLA_LINK_NETNSID = 5, 37

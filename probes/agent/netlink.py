@@ -9,7 +9,7 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
+from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 RTM_GETLINK, RTM_GETADDR, RTM_GETROUTE, RTM_GETNEIGH, RTM_GETRULE = 18, 22, 26, 30, 34
 NLMSG_ERROR, NLMSG_DONE = 2, 3

@@ -8,7 +8,7 @@ import socket
 import struct
 from typing import Any
 
-from probes.agent.linux import IP_RECVERR, IPV6_RECVERR, MSG_ERRQUEUE
+from meshproof.probes.agent.linux import IP_RECVERR, IPV6_RECVERR, MSG_ERRQUEUE
 
 OPEN, REFUSED, DROPPED, PROHIBITED, INCONCLUSIVE = "open", "refused", "dropped", "prohibited", "inconclusive"
 ORIGIN_LOCAL, ORIGIN_ICMP, ORIGIN_ICMPV6 = 1, 2, 3

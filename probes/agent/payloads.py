@@ -6,9 +6,9 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.flows import FLOW_TICK, send_segments, tcp_state
-from probes.agent.sockets import BUFFER
-from probes.agent.tls import CONNECT_TIMEOUT
+from meshproof.probes.agent.flows import FLOW_TICK, send_segments, tcp_state
+from meshproof.probes.agent.sockets import BUFFER
+from meshproof.probes.agent.tls import CONNECT_TIMEOUT
 
 DSACK_WAIT = 0.25  # seconds
 SMALL_SEGMENTS, SMALL_SEGMENT_SIZE = 64, 4

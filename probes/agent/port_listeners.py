@@ -5,11 +5,11 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from probes.agent.background import query_daemon, start_daemon
-from probes.agent.datagrams import TOKEN
-from probes.agent.linux import SCTP
-from probes.agent.listeners import BACKLOG, MAX_ECHO, Listeners
-from probes.agent.sockets import BUFFER, family_of
+from meshproof.probes.agent.background import query_daemon, start_daemon
+from meshproof.probes.agent.datagrams import TOKEN
+from meshproof.probes.agent.linux import SCTP
+from meshproof.probes.agent.listeners import BACKLOG, MAX_ECHO, Listeners
+from meshproof.probes.agent.sockets import BUFFER, family_of
 
 
 class PortListeners(Listeners):

@@ -9,8 +9,8 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.linux import RESET_ON_CLOSE
-from probes.agent.sockets import family_of
+from meshproof.probes.agent.linux import RESET_ON_CLOSE
+from meshproof.probes.agent.sockets import family_of
 
 RESERVED_FDS = 64
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, EventLoop
-from probes.agent.dns_probes import DnsBatch, DnsOverTcp
-from probes.agent.icmp import IcmpBatch
-from probes.agent.protocols import ConnectOnly, GreetingExchange, LineExchange
-from probes.agent.sctp import SctpBatch
-from probes.agent.tcp import TcpBatch
-from probes.agent.udp import UdpBatch, UdpFragmentBatch
+from meshproof.probes.agent.batch import Batch, EventLoop
+from meshproof.probes.agent.dns_probes import DnsBatch, DnsOverTcp
+from meshproof.probes.agent.icmp import IcmpBatch
+from meshproof.probes.agent.protocols import ConnectOnly, GreetingExchange, LineExchange
+from meshproof.probes.agent.sctp import SctpBatch
+from meshproof.probes.agent.tcp import TcpBatch
+from meshproof.probes.agent.udp import UdpBatch, UdpFragmentBatch
 
 
 def make_batch(spec: dict[str, Any]) -> Batch:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
+from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 
 
 class Exchange:

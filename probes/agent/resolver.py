@@ -7,11 +7,11 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, EventLoop
-from probes.agent.dns_messages import build_dns_query, parse_dns_response
-from probes.agent.dns_probes import DnsBatch, DnsOverTcp
-from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
-from probes.agent.tcp import TcpBatch
+from meshproof.probes.agent.batch import Batch, EventLoop
+from meshproof.probes.agent.dns_messages import build_dns_query, parse_dns_response
+from meshproof.probes.agent.dns_probes import DnsBatch, DnsOverTcp
+from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
+from meshproof.probes.agent.tcp import TcpBatch
 
 RESOLV_CONF = "/etc/resolv.conf"
 

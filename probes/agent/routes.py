@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any, Iterable
 
-from probes.agent.digests import reduce_rows
-from probes.agent.netlink import kernel
+from meshproof.probes.agent.digests import reduce_rows
+from meshproof.probes.agent.netlink import kernel
 
 MAIN_TABLE, LOCAL_TABLE = 254, 255
 FORWARDING_KINDS = ("unicast", "blackhole", "unreachable", "prohibit", "throw")

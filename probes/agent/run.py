@@ -8,27 +8,27 @@ import signal
 import time
 from typing import Any, BinaryIO
 
-from probes.agent.authentication import authenticate
-from probes.agent.batch import EventLoop
-from probes.agent.capture import capture, send
-from probes.agent.clocks import clock
-from probes.agent.flows import check_idle, flow_loss, hold_idle
-from probes.agent.listeners import counters, listen, stop, wait_marks
-from probes.agent.monitor import hold, watch
-from probes.agent.mtu import mtu
-from probes.agent.namespaces import enter_namespace, link_mtus
-from probes.agent.netlink import kernel, route_get
-from probes.agent.outcomes import OPEN
-from probes.agent.payloads import payloads
-from probes.agent.port_listeners import listen_ports, take_counters
-from probes.agent.port_scan import port_scan
-from probes.agent.probing import make_batch, probe
-from probes.agent.resolver import dns, resolve
-from probes.agent.routes import forwarding_table
-from probes.agent.sockets import CONTROL_TIMEOUT
-from probes.agent.sysctl import read_files
-from probes.agent.tls import tls
-from probes.agent.transfer import transfer
+from meshproof.probes.agent.authentication import authenticate
+from meshproof.probes.agent.batch import EventLoop
+from meshproof.probes.agent.capture import capture, send
+from meshproof.probes.agent.clocks import clock
+from meshproof.probes.agent.flows import check_idle, flow_loss, hold_idle
+from meshproof.probes.agent.listeners import counters, listen, stop, wait_marks
+from meshproof.probes.agent.monitor import hold, watch
+from meshproof.probes.agent.mtu import mtu
+from meshproof.probes.agent.namespaces import enter_namespace, link_mtus
+from meshproof.probes.agent.netlink import kernel, route_get
+from meshproof.probes.agent.outcomes import OPEN
+from meshproof.probes.agent.payloads import payloads
+from meshproof.probes.agent.port_listeners import listen_ports, take_counters
+from meshproof.probes.agent.port_scan import port_scan
+from meshproof.probes.agent.probing import make_batch, probe
+from meshproof.probes.agent.resolver import dns, resolve
+from meshproof.probes.agent.routes import forwarding_table
+from meshproof.probes.agent.sockets import CONTROL_TIMEOUT
+from meshproof.probes.agent.sysctl import read_files
+from meshproof.probes.agent.tls import tls
+from meshproof.probes.agent.transfer import transfer
 
 RESULT_MARK = b"\x1eRESULT "
 HARD_STOP = 2.0  # seconds of grace before SIGALRM terminates the agent

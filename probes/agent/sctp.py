@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from probes.agent.linux import SCTP
-from probes.agent.tcp import TcpBatch
+from meshproof.probes.agent.linux import SCTP
+from meshproof.probes.agent.tcp import TcpBatch
 
 
 class SctpBatch(TcpBatch):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from probes.agent.linux import IP_RECVERR, IPV6_RECVERR, SO_TXREHASH
+from meshproof.probes.agent.linux import IP_RECVERR, IPV6_RECVERR, SO_TXREHASH
 
 CONTROL_TIMEOUT = 2.0
 BUFFER = 1 << 16

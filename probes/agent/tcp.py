@@ -9,11 +9,18 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.batch import Batch
-from probes.agent.linux import RESET_ON_CLOSE
-from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, classify_errno, classify_icmp_error, read_error_queue
-from probes.agent.protocols import Exchange
-from probes.agent.sockets import enable_error_queue, family_of
+from meshproof.probes.agent.batch import Batch
+from meshproof.probes.agent.linux import RESET_ON_CLOSE
+from meshproof.probes.agent.outcomes import (
+    DROPPED,
+    INCONCLUSIVE,
+    OPEN,
+    classify_errno,
+    classify_icmp_error,
+    read_error_queue,
+)
+from meshproof.probes.agent.protocols import Exchange
+from meshproof.probes.agent.sockets import enable_error_queue, family_of
 
 RECV_SIZE = 1 << 11  # small, because each recv allocates a buffer of this size
 TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tcpi_total_retrans

@@ -8,8 +8,8 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.outcomes import DROPPED, OPEN, classify_errno
-from probes.agent.sockets import connect
+from meshproof.probes.agent.outcomes import DROPPED, OPEN, classify_errno
+from meshproof.probes.agent.sockets import connect
 
 CONNECT_TIMEOUT = 3.0  # seconds; allows for a SYN retransmission, and the kernel of a busy server still replies
 

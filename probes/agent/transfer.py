@@ -8,12 +8,12 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.flows import tcp_state
-from probes.agent.linux import RESET_ON_CLOSE
-from probes.agent.outcomes import OPEN
-from probes.agent.protocols import check_greeting
-from probes.agent.scheduling import SchedulingDelay
-from probes.agent.sockets import CONTROL_TIMEOUT, connect
+from meshproof.probes.agent.flows import tcp_state
+from meshproof.probes.agent.linux import RESET_ON_CLOSE
+from meshproof.probes.agent.outcomes import OPEN
+from meshproof.probes.agent.protocols import check_greeting
+from meshproof.probes.agent.scheduling import SchedulingDelay
+from meshproof.probes.agent.sockets import CONTROL_TIMEOUT, connect
 
 PROGRESS_TICK = 0.02  # seconds; ACKs raise no event, so TCP_INFO is polled
 SLOW_ROUNDS = 2
@@ -41,7 +41,7 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
 
     Returns the `bytes` delivered, `seconds`, `retransmits` and the longest `stall`. If the transfer ends before the
     sink reports its count, acknowledged bytes are used: on a slow path, much of the data is still in the send buffer.
-    Also returns the fields of `analysis.facts.ThroughputSample`: `rate`, `steady`, `ceiling`, `rtt` and `mss`. An
+    Also returns the fields of `ThroughputSample`: `rate`, `steady`, `ceiling`, `rtt` and `mss`. An
     `mss` in the operation limits the segment size.
     """
     address, port, identity = operation["target"]

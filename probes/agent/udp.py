@@ -5,10 +5,10 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from probes.agent.batch import EventLoop
-from probes.agent.datagrams import TOKEN, DatagramBatch
-from probes.agent.linux import IP_MTU, IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IPV6_MTU
-from probes.agent.protocols import check_greeting
+from meshproof.probes.agent.batch import EventLoop
+from meshproof.probes.agent.datagrams import TOKEN, DatagramBatch
+from meshproof.probes.agent.linux import IP_MTU, IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IPV6_MTU
+from meshproof.probes.agent.protocols import check_greeting
 
 
 class UdpBatch(DatagramBatch):

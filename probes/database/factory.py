@@ -5,27 +5,27 @@ from __future__ import annotations
 from importlib import import_module
 from typing import cast
 
-from analysis.facts import COCKROACHDB, POSTGRESQL
-from analysis.formation.members import database_of
-from kube.database import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.database import (
     list_database_pods,
 )
-from probes.database.dialer import Dialer
-from probes.database.interface import DatabaseAdapter
-from probes.database.members import MemberCache
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.probes.database.dialer import Dialer
+from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.database.members import MemberCache
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 ADAPTERS = {
-    COCKROACHDB: "probes.database.cockroachdb",
-    POSTGRESQL: "probes.database.postgresql",
+    COCKROACHDB: "meshproof.probes.database.cockroachdb",
+    POSTGRESQL: "meshproof.probes.database.postgresql",
 }
 """Modules with a `connect(fleet, dialer, members)` function, by engine. Imported lazily: psycopg is slow to load."""
 
 
 def open_database(mesh: Mesh, probe_set: ProbeSet, dialer: Dialer | None = None) -> DatabaseAdapter:
     """Return an adapter that connects through probe pods or `database.access.addresses`."""
-    from probes.database.tunnel import Tunnels
+    from meshproof.probes.database.tunnel import Tunnels
 
     plan = mesh.fleet.plan.database
     assert plan is not None, "the environment must declare a database"

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
 
-from probes.database.dialer import Dialer
+from meshproof.probes.database.dialer import Dialer
 
 MAX_BODY_BYTES = 64 << 20
 

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
-from analysis.core.plan import Canary
-from analysis.facts import COCKROACHDB, POSTGRESQL, RangeSample, ReadinessSample
-from analysis.facts import Database as DatabaseFacts
-from analysis.formation.refusals import with_sqlstate
-from analysis.history.operation import OperationResult, OperationType
+from meshproof.analysis.formation.refusals import with_sqlstate
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL, RangeSample, ReadinessSample
+from meshproof.model.facts import Database as DatabaseFacts
+from meshproof.model.facts.operation import OperationResult, OperationType
+from meshproof.model.plan import Canary
 
 OPERATION_TIMEOUTS = {COCKROACHDB: timedelta(seconds=10), POSTGRESQL: timedelta(seconds=3)}
 """A client abandons an operation after this time, and its result is unknown."""

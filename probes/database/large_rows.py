@@ -14,10 +14,10 @@ from dataclasses import replace
 from datetime import timedelta
 from itertools import pairwise
 
-from analysis.facts import CrossRegionRead
-from analysis.facts.repetition import Repetition
-from probes.database.interface import DatabaseError
-from probes.database.session import SqlSession
+from meshproof.model.facts import CrossRegionRead
+from meshproof.model.facts.repetition import Repetition
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.session import SqlSession
 
 ROW_BYTES = 4 << 20
 CONTROL_BYTES = 16

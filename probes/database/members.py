@@ -6,10 +6,10 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
-from analysis.core.plan import Plan
-from analysis.formation.members import PlannedMember, database_of, region_members
-from kube.errors import ProbeError
-from probes.database.concurrency import map_concurrently
+from meshproof.analysis.formation.members import PlannedMember, database_of, region_members
+from meshproof.kube.errors import ProbeError
+from meshproof.model.plan import Plan
+from meshproof.probes.database.concurrency import map_concurrently
 
 
 class MemberCache:

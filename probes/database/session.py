@@ -20,13 +20,13 @@ from psycopg.abc import PQGen, PQGenConn
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, PGconn, PollingStatus, TransactionStatus, abc
 
-from analysis.core.fleet import DatabaseAccess
-from analysis.formation.refusals import THROTTLED
-from analysis.history.operation import READS, OperationResult, OperationType
-from analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
-from kube.redaction import register
-from probes.database.interface import DatabaseError, OperationResponse, SessionError
-from probes.database.workload import BEGIN, COMMIT, ROLLBACK, Rows, SqlScript, Statement, build_script
+from meshproof.analysis.formation.refusals import THROTTLED
+from meshproof.analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
+from meshproof.kube.redaction import register
+from meshproof.model.facts.operation import READS, OperationResult, OperationType
+from meshproof.model.fleet import DatabaseAccess
+from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
+from meshproof.probes.database.workload import BEGIN, COMMIT, ROLLBACK, Rows, SqlScript, Statement, build_script
 
 T = TypeVar("T")
 

@@ -8,10 +8,10 @@ from datetime import timedelta
 from functools import partial
 from uuid import UUID, uuid4
 
-from analysis.facts import CrossRegionRead
-from probes.database.concurrency import map_concurrently
-from probes.database.interface import DatabaseError
-from probes.database.session import SqlSession
+from meshproof.model.facts import CrossRegionRead
+from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.session import SqlSession
 
 TABLE, COLUMNS = "small_rows", "id uuid PRIMARY KEY"
 TIMEOUT = timedelta(seconds=15)

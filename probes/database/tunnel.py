@@ -16,13 +16,13 @@ from functools import cache
 from itertools import cycle
 from pathlib import Path
 
-from analysis.dns.config import zone_of
-from kube.errors import ProbeError
-from kube.exec import ExecStream, deadline_in
-from probes.database.concurrency import map_concurrently
-from probes.database.relay import DATA, END, FRAME, OPEN
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.analysis.dns.config import zone_of
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.exec import ExecStream, deadline_in
+from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.relay import DATA, END, FRAME, OPEN
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 LOOPBACK = "127.0.0.1"
 CHUNK = 1 << 15

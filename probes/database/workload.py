@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, INSUFFICIENT, MISMATCH, OperationType
+from meshproof.model.facts.operation import BANK_ACCOUNTS, BANK_BALANCE, INSUFFICIENT, MISMATCH, OperationType
 
 ADMIN_DATABASE = "postgres"
 """Exists by default in both engines."""

@@ -10,29 +10,29 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
 
-from analysis.core.plan import Cni
-from analysis.facts import Addressing, Components, Federation, Forwarding, MeshConfiguration, Routing
-from probes.observers import calico, cilium, native
-from probes.observers.control_plane.global_service import GlobalServiceKind
-from probes.observers.dns.resolution import observe_dns
-from probes.observers.formation.database import observe_database
-from probes.observers.formation.workloads import observe_database_workloads
-from probes.observers.inventory import observe_inventory
-from probes.observers.mtu.encapsulation import observe_encapsulation
-from probes.observers.mtu.path_mtu import observe_mtu
-from probes.observers.observer import Observer
-from probes.observers.policy.enforcement import observe_enforcement
-from probes.observers.policy.objects import observe_policies
-from probes.observers.reachability.database import observe_database_ports, observe_database_routes
-from probes.observers.reachability.idle import observe_conntrack, observe_idle
-from probes.observers.reachability.loss import observe_loss
-from probes.observers.reachability.matrix import observe_reachability
-from probes.observers.reachability.paths import observe_paths
-from probes.observers.reachability.performance import observe_performance
-from probes.observers.tls.observer import observe_tls
-from probes.observers.underlay.nodes import observe_underlay
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.model.facts import Addressing, Components, Federation, Forwarding, MeshConfiguration, Routing
+from meshproof.model.plan import Cni
+from meshproof.probes.observers import calico, cilium, native
+from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
+from meshproof.probes.observers.dns.resolution import observe_dns
+from meshproof.probes.observers.formation.database import observe_database
+from meshproof.probes.observers.formation.workloads import observe_database_workloads
+from meshproof.probes.observers.inventory import observe_inventory
+from meshproof.probes.observers.mtu.encapsulation import observe_encapsulation
+from meshproof.probes.observers.mtu.path_mtu import observe_mtu
+from meshproof.probes.observers.observer import Observer
+from meshproof.probes.observers.policy.enforcement import observe_enforcement
+from meshproof.probes.observers.policy.objects import observe_policies
+from meshproof.probes.observers.reachability.database import observe_database_ports, observe_database_routes
+from meshproof.probes.observers.reachability.idle import observe_conntrack, observe_idle
+from meshproof.probes.observers.reachability.loss import observe_loss
+from meshproof.probes.observers.reachability.matrix import observe_reachability
+from meshproof.probes.observers.reachability.paths import observe_paths
+from meshproof.probes.observers.reachability.performance import observe_performance
+from meshproof.probes.observers.tls.observer import observe_tls
+from meshproof.probes.observers.underlay.nodes import observe_underlay
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 COMMON: Mapping[str, Observer] = MappingProxyType(
     {

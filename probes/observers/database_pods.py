@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from analysis.core.plan import DatabasePlan
-from kube.cluster import Cluster, KubeObject
-from kube.database import (
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import (
     certificate_folder,
     database_container,
     list_database_pods,
 )
-from probes.runtime.deploy import ipv4_of
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.runtime.deploy import ipv4_of
 
 
 @dataclass(frozen=True)

@@ -8,17 +8,17 @@ from fractions import Fraction
 from ipaddress import IPv4Address
 from math import ceil
 
-from analysis.core.plan import RegionPlan
-from analysis.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
-from kube.cluster import Cluster, KubeObject
-from kube.database import is_member
-from kube.errors import ProbeError
-from kube.nodes import excluding_label, is_leaving, is_new
-from probes.observers.load_balancers import balancer_addresses
-from probes.quantity import parse_quantity
-from probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import is_member
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.nodes import excluding_label, is_leaving, is_new
+from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
+from meshproof.model.plan import RegionPlan
+from meshproof.probes.observers.load_balancers import balancer_addresses
+from meshproof.probes.quantity import parse_quantity
+from meshproof.probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 COLLECTIONS = ("nodes", "pods", "services")
 TERMINAL_PHASES = ("Succeeded", "Failed")

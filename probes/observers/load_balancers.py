@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from ipaddress import IPv4Address
 
-from analysis.core.cidr import parse_ipv4
-from kube.cluster import KubeObject
+from meshproof.kube.cluster import KubeObject
+from meshproof.model.cidr import parse_ipv4
 
 
 def balancer_addresses(service: KubeObject) -> tuple[list[IPv4Address], list[str]]:

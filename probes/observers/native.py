@@ -9,8 +9,10 @@ from functools import partial
 from ipaddress import IPv4Network
 from types import MappingProxyType
 
-from analysis.core.plan import RegionPlan
-from analysis.facts import (
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.nodes import list_nodes
+from meshproof.model.facts import (
     Addressing,
     AddressPool,
     Components,
@@ -21,18 +23,16 @@ from analysis.facts import (
     MeshIdentity,
     NetworkDevice,
 )
-from analysis.facts.shared_rows import (
+from meshproof.model.facts.shared_rows import (
     distinct_rows,
 )
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from kube.nodes import list_nodes
-from probes.observers.dns.resolution import observe_forwards
-from probes.observers.inventory import TERMINAL_PHASES, read_pod
-from probes.observers.observer import Observer, merge_facts
-from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.model.plan import RegionPlan
+from meshproof.probes.observers.dns.resolution import observe_forwards
+from meshproof.probes.observers.inventory import TERMINAL_PHASES, read_pod
+from meshproof.probes.observers.observer import Observer, merge_facts
+from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 OVERLAY_DEVICE = re.compile(r"flannel[.-]|cilium_(vxlan|geneve)$|vxlan\.calico$|weave|genev_sys_")
 TUNNEL_KINDS = ("vxlan", "geneve", "ipip")

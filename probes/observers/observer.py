@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

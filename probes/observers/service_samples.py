@@ -11,13 +11,13 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.dns.config import DEFINITIVE_RCODES
-from analysis.facts import Gap, ProbeOutcome, SampleKind, ServiceSample
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.runtime.agent_client import Operation, column, run_operation
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod
+from meshproof.analysis.dns.config import DEFINITIVE_RCODES
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, ProbeOutcome, SampleKind, ServiceSample
+from meshproof.probes.runtime.agent_client import Operation, column, run_operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 3.0
 

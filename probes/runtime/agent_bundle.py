@@ -8,7 +8,7 @@ from graphlib import TopologicalSorter
 from itertools import chain
 from pathlib import Path
 
-PACKAGE = "probes.agent."
+PACKAGE = "meshproof.probes.agent."
 FOLDER = Path(__file__).parents[1] / "agent"
 
 

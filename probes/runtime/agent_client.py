@@ -1,4 +1,4 @@
-"""Run the probe agent in a pod over exec and parse its result. `probes.agent` describes the protocol."""
+"""Run the probe agent in a pod over exec and parse its result. `meshproof.probes.agent` describes the protocol."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from importlib.util import MAGIC_NUMBER
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, runtime_checkable
 
-from kube.errors import ExecFailed, ProbeError
-from kube.exec import ExecResult, StdoutHandler
-from kube.retries import RequestPolicy
-from probes.runtime.agent_bundle import agent_source
-from probes.runtime.errors import AgentCrashed
+from meshproof.kube.errors import ExecFailed, ProbeError
+from meshproof.kube.exec import ExecResult, StdoutHandler
+from meshproof.kube.retries import RequestPolicy
+from meshproof.probes.runtime.agent_bundle import agent_source
+from meshproof.probes.runtime.errors import AgentCrashed
 
 if TYPE_CHECKING:
-    from probes.runtime.probe_pods import ProbePod
+    from meshproof.probes.runtime.probe_pods import ProbePod
 
 Operation: TypeAlias = dict[str, Any]
 

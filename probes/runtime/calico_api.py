@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError
-from probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES
 
 STORED_GROUP, SERVED_GROUP = CALICO_GROUPS
 VERSIONS = {STORED_GROUP: "v1", SERVED_GROUP: "v3"}

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from http import HTTPStatus
 
-from kube.cluster import Cluster, KubeObject
-from kube.errors import suppress_status
-from probes.runtime.permissions import CILIUM_NAMESPACE
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import suppress_status
+from meshproof.probes.runtime.permissions import CILIUM_NAMESPACE
 
 AGENT_SELECTOR = "k8s-app=cilium"
 

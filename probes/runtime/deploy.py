@@ -19,22 +19,22 @@ from typing import TypeVar
 
 from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.facts import Gap
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError, ProbeError
-from kube.labels import OWNED as OWNED
-from kube.labels import ROLE as ROLE
-from kube.labels import RUN as RUN
-from kube.nodes import is_leaving, is_new, list_nodes
-from kube.pods import explained_refusal, pull_failure, with_settings
-from probes.runtime.agent_client import Operation, run_agent
-from probes.runtime.mesh import Mesh, concurrently, region_pool
-from probes.runtime.namespace import ensure_namespace, release_namespace
-from probes.runtime.polling import poll
-from probes.runtime.probe_pods import POD_TTL as POD_TTL
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from probes.runtime.workloads import client_namespace, client_role, nodes_to_enter
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.labels import OWNED as OWNED
+from meshproof.kube.labels import ROLE as ROLE
+from meshproof.kube.labels import RUN as RUN
+from meshproof.kube.nodes import is_leaving, is_new, list_nodes
+from meshproof.kube.pods import explained_refusal, pull_failure, with_settings
+from meshproof.model.facts import Gap
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.runtime.agent_client import Operation, run_agent
+from meshproof.probes.runtime.mesh import Mesh, concurrently, region_pool
+from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.workloads import client_namespace, client_role, nodes_to_enter
 
 T = TypeVar("T")
 

@@ -1,6 +1,6 @@
-"""Errors of the probe runtime, in addition to those of `kube.errors`."""
+"""Errors of the probe runtime, in addition to those of `meshproof.kube.errors`."""
 
-from kube.errors import ProbeError
+from meshproof.kube.errors import ProbeError
 
 
 class MissingPermissions(ProbeError):  # noqa: N818

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from analysis.core.fleet import ClusterIdentity
-from kube.cluster import Cluster
-from kube.errors import ApiError
-from probes.runtime.mesh import Mesh
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError
+from meshproof.model.fleet import ClusterIdentity
+from meshproof.probes.runtime.mesh import Mesh
 
 _AUTHENTICATION = "authentication.k8s.io/v1"
 

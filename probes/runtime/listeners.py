@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.runtime.agent_client import Operation, run_agent
-from probes.runtime.probe_pods import ProbePod
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.probes.runtime.agent_client import Operation, run_agent
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 
 def start_port_listeners(

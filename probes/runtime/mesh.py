@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TypeVar
 
-from analysis.core.fleet import Fleet
-from analysis.facts import CloudNetworks
-from kube.cluster import MAX_CONCURRENT_EXECS, Cluster
-from kube.errors import ProbeError
-from kube.transport import IDLE_CONNECTIONS
+from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.transport import IDLE_CONNECTIONS
+from meshproof.model.facts import CloudNetworks
+from meshproof.model.fleet import Fleet
 
 T = TypeVar("T")
 R = TypeVar("R")

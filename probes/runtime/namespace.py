@@ -5,12 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 from http import HTTPStatus
 
-from analysis.core.fleet import Fleet
-from kube.cluster import Cluster, KubeObject
-from kube.errors import suppress_status
-from kube.labels import OWNED
-from probes.runtime.polling import poll
-from probes.runtime.rbac import probe_namespace
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import suppress_status
+from meshproof.kube.labels import OWNED
+from meshproof.model.fleet import Fleet
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.rbac import probe_namespace
 
 NAMESPACES = "/api/v1/namespaces"
 DELETION_TIMEOUT = timedelta(seconds=60)

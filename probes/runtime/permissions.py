@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import product
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import Cni, DnsPlan, Plan
-from analysis.formation.members import database_of
-from probes.runtime.workloads import client_namespace
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import Cni, DnsPlan, Plan
+from meshproof.probes.runtime.workloads import client_namespace
 
 CALICO_GROUPS = ("crd.projectcalico.org", "projectcalico.org")
 """Calico's objects are read in whichever of the two groups the cluster serves."""

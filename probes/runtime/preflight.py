@@ -8,17 +8,17 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import CLIENT, DATABASE, Cni
-from kube.cluster import Cluster
-from kube.errors import ApiError, ProbeError
-from probes.runtime.calico_api import calico_group, calico_namespace, served_groups
-from probes.runtime.cilium_api import cilium_namespace
-from probes.runtime.deploy import namespaces
-from probes.runtime.errors import MissingPermissions
-from probes.runtime.mesh import Mesh, concurrently
-from probes.runtime.namespace import is_owned, read_namespace
-from probes.runtime.permissions import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import CLIENT, DATABASE, Cni
+from meshproof.probes.runtime.calico_api import calico_group, calico_namespace, served_groups
+from meshproof.probes.runtime.cilium_api import cilium_namespace
+from meshproof.probes.runtime.deploy import namespaces
+from meshproof.probes.runtime.errors import MissingPermissions
+from meshproof.probes.runtime.mesh import Mesh, concurrently
+from meshproof.probes.runtime.namespace import is_owned, read_namespace
+from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
     CILIUM_GROUP,
     CILIUM_NAMESPACE,
@@ -30,8 +30,8 @@ from probes.runtime.permissions import (
     planned_cni_namespace,
     roles,
 )
-from probes.runtime.selectors import pod_selectors
-from probes.runtime.workloads import client_namespace, client_role
+from meshproof.probes.runtime.selectors import pod_selectors
+from meshproof.probes.runtime.workloads import client_namespace, client_role
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 

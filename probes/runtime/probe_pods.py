@@ -6,13 +6,13 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv6Address
 
-from analysis.core.cidr import IpAddress
-from analysis.core.plan import Plan
-from analysis.facts import Gap, ProbeEndpoint
-from kube.errors import ProbeError
-from kube.labels import OWNED as OWNED
-from kube.labels import ROLE as ROLE
-from kube.labels import RUN as RUN
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.labels import OWNED as OWNED
+from meshproof.kube.labels import ROLE as ROLE
+from meshproof.kube.labels import RUN as RUN
+from meshproof.model.cidr import IpAddress
+from meshproof.model.facts import Gap, ProbeEndpoint
+from meshproof.model.plan import Plan
 
 POD_TTL = timedelta(hours=1)
 

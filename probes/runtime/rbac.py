@@ -1,4 +1,4 @@
-"""Build the Kubernetes objects that grant the roles of `probes.runtime.permissions`."""
+"""Build the Kubernetes objects that grant the roles of `meshproof.probes.runtime.permissions`."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from analysis.core.fleet import Capability, Fleet
-from kube.labels import OWNED
-from probes.runtime.permissions import RBAC_GROUP, FeatureRole, RbacRule
+from meshproof.kube.labels import OWNED
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.runtime.permissions import RBAC_GROUP, FeatureRole, RbacRule
 
 
 def probe_namespace(fleet: Fleet) -> dict[str, Any]:

@@ -12,12 +12,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from analysis.policy.selectors.label_selector import Selector, matches, parse_label_selector
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError, suppress_status
-from kube.labels import OWNED
-from probes.runtime.mesh import concurrently
-from probes.runtime.permissions import POD_SELECTING
+from meshproof.analysis.policy.selectors.label_selector import Selector, matches, parse_label_selector
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError, suppress_status
+from meshproof.kube.labels import OWNED
+from meshproof.probes.runtime.mesh import concurrently
+from meshproof.probes.runtime.permissions import POD_SELECTING
 
 
 @dataclass(frozen=True)

@@ -17,9 +17,9 @@ from math import isqrt
 from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
-from analysis.core.formatting import NodeKey
-from analysis.facts.shared_rows import Row, RowCollector, Rows
-from kube.errors import ExecFailed
+from meshproof.kube.errors import ExecFailed
+from meshproof.model.facts.shared_rows import Row, RowCollector, Rows
+from meshproof.model.formatting import NodeKey
 
 T = TypeVar("T")
 
@@ -50,7 +50,7 @@ reduce() (
   done
 )
 """
-"""`ROWS | reduce KNOWN` is `probes.agent.digests.reduce_rows` for containers without Python.
+"""`ROWS | reduce KNOWN` is `meshproof.probes.agent.digests.reduce_rows` for containers without Python.
 
 calico-node has no awk either, and sha256sum only inside the `coreutils` program. Without both, all rows are sent.
 """

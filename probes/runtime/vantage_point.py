@@ -18,12 +18,12 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import PurePath
 
-from analysis.core.fleet import Fleet, VantageKind, VantagePoint
-from analysis.facts import ProbeOutcome
-from kube.errors import DeadlineExceeded, ExecFailed
-from kube.exec import ExecResult, StdoutHandler, run_to_completion
-from kube.retries import RequestPolicy
-from probes.runtime.agent_client import AgentRun, Operation, run_agent
+from meshproof.kube.errors import DeadlineExceeded, ExecFailed
+from meshproof.kube.exec import ExecResult, StdoutHandler, run_to_completion
+from meshproof.kube.retries import RequestPolicy
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.fleet import Fleet, VantageKind, VantagePoint
+from meshproof.probes.runtime.agent_client import AgentRun, Operation, run_agent
 
 SSH = "ssh"
 SSH_FAILED = 255

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
-from kube.cluster import Cluster, KubeObject
-from kube.database import list_database_pods
-from kube.labels import OWNED
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import list_database_pods
+from meshproof.kube.labels import OWNED
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
 
 PODS_PER_ROLE = 2
 """How many pods per region represent a role other than the database."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 
-from analysis.core.plan import Plan, RegionPlan
-from provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
-from provision.addons.credentials import BGP_PASSWORD
-from provision.addons.manifests import Manifest, grant, manifest, secret
-from provision.errors import ProvisionError
+from meshproof.model.plan import Plan, RegionPlan
+from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
+from meshproof.provision.addons.credentials import BGP_PASSWORD
+from meshproof.provision.addons.manifests import Manifest, grant, manifest, secret
+from meshproof.provision.errors import ProvisionError
 
 CHART = Chart("calico", "https://docs.tigera.io/calico/charts", "tigera-operator", "v3.31.3")
 API_VERSION = "projectcalico.org/v3"

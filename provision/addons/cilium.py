@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from base64 import b64encode
 
-from analysis.core.plan import RegionPlan, mesh_name
-from provision.addons.cluster import AddonCluster, Chart, Installation
-from provision.addons.credentials import CILIUM_CA, key_of
-from provision.addons.manifests import Manifest
+from meshproof.model.plan import RegionPlan, mesh_name
+from meshproof.provision.addons.cluster import AddonCluster, Chart, Installation
+from meshproof.provision.addons.credentials import CILIUM_CA, key_of
+from meshproof.provision.addons.manifests import Manifest
 
 CHART = Chart("cilium", "https://helm.cilium.io", "cilium", "1.18.12")
 NAMESPACE = "kube-system"

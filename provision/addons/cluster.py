@@ -10,13 +10,13 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
-from analysis.core.fleet import ClusterHandle, PodSettings
-from analysis.core.plan import Plan, RegionPlan
-from kube.config import kubeconfig_flag
-from provision.addons.manifests import Manifest
-from provision.environment.sections.addons import AddonSettings, ChartName
-from provision.errors import ProvisionError
-from provision.steps import StepContext
+from meshproof.kube.config import kubeconfig_flag
+from meshproof.model.fleet import ClusterHandle, PodSettings
+from meshproof.model.plan import Plan, RegionPlan
+from meshproof.provision.addons.manifests import Manifest
+from meshproof.provision.environment.sections.addons import AddonSettings, ChartName
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.steps import StepContext
 
 
 @dataclass(frozen=True)

@@ -7,15 +7,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from analysis.core.fleet import PodSettings
-from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
-from analysis.formation.members import database_of
-from kube.redaction import register
-from provision.addons.cluster import AddonCluster, Chart, ClusterNode
-from provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, key_of, node_certificate
-from provision.addons.manifests import Manifest, deployment, manifest, secret
-from provision.environment.values import serialize_memory
-from provision.errors import ProvisionError
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.redaction import register
+from meshproof.model.fleet import PodSettings
+from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
+from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode
+from meshproof.provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, key_of, node_certificate
+from meshproof.provision.addons.manifests import Manifest, deployment, manifest, secret
+from meshproof.provision.environment.values import serialize_memory
+from meshproof.provision.errors import ProvisionError
 
 CHART = Chart("cockroachdb", "https://charts.cockroachdb.com", "cockroachdb", "19.0.6")
 """CockroachDB v25.4.4."""

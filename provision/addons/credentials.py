@@ -9,10 +9,10 @@ from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from analysis.core.plan import Cni, DatabasePlan, Plan
-from provision.errors import ProvisionError
-from provision.files import write_secret
-from provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
+from meshproof.model.plan import Cni, DatabasePlan, Plan
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.files import write_secret
+from meshproof.provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
 
 CERTS = "certs"
 """The subdirectory of the state directory that holds the files below."""

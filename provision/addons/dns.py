@@ -6,14 +6,14 @@ import hashlib
 import json
 import re
 
-from analysis.core.plan import CLUSTER_DOMAIN, RegionPlan
-from analysis.dns.config import zone_of
-from analysis.dns.coredns import trace_query
-from analysis.formation.members import database_of
-from analysis.parsers.corefile import parse_corefile
-from provision.addons.cluster import AddonCluster, Installation
-from provision.addons.manifests import Manifest, manifest
-from provision.errors import ProvisionError
+from meshproof.analysis.dns.config import zone_of
+from meshproof.analysis.dns.coredns import trace_query
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.parsers.corefile import parse_corefile
+from meshproof.model.plan import CLUSTER_DOMAIN, RegionPlan
+from meshproof.provision.addons.cluster import AddonCluster, Installation
+from meshproof.provision.addons.manifests import Manifest, manifest
+from meshproof.provision.errors import ProvisionError
 
 NAMESPACE = "kube-system"
 LABELS = {"k8s-app": "kube-dns"}

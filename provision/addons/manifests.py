@@ -6,8 +6,8 @@ from base64 import b64encode
 from collections.abc import Mapping
 from typing import Any
 
-from analysis.core.fleet import PodSettings
-from kube.pods import with_settings
+from meshproof.kube.pods import with_settings
+from meshproof.model.fleet import PodSettings
 
 Manifest = dict[str, Any]
 

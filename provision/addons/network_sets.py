@@ -10,13 +10,13 @@ import json
 import re
 from dataclasses import replace
 
-from analysis.core.plan import Plan, PolicyPlan, PolicyRole, RegionPlan
-from analysis.formation.members import database_of
-from provision.addons import calico
-from provision.addons.cluster import AddonCluster, Installation
-from provision.addons.manifests import Manifest, deployment, grant, manifest, secret
-from provision.incluster import python_container
-from provision.incluster.network_set_sync import READY_PORT
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.plan import Plan, PolicyPlan, PolicyRole, RegionPlan
+from meshproof.provision.addons import calico
+from meshproof.provision.addons.cluster import AddonCluster, Installation
+from meshproof.provision.addons.manifests import Manifest, deployment, grant, manifest, secret
+from meshproof.provision.incluster import python_container
+from meshproof.provision.incluster.network_set_sync import READY_PORT
 
 NAMESPACE = "meshproof-system"
 CONTROLLER, READER = "network-set-sync", "remote-pod-reader"

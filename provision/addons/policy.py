@@ -7,13 +7,13 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from analysis.core.plan import DATABASE, Cni, Plan, PolicyPlan, PolicyRole, RegionPlan, mesh_name
-from analysis.formation.members import database_of
-from analysis.policy import identity
-from analysis.policy.selectors.endpoint_labels import NAMESPACE, SERVICE_ACCOUNT
-from provision.addons import calico, dns, network_sets
-from provision.addons.cluster import AddonCluster
-from provision.addons.manifests import Manifest, manifest
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy import identity
+from meshproof.analysis.policy.selectors.endpoint_labels import NAMESPACE, SERVICE_ACCOUNT
+from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan, PolicyRole, RegionPlan, mesh_name
+from meshproof.provision.addons import calico, dns, network_sets
+from meshproof.provision.addons.cluster import AddonCluster
+from meshproof.provision.addons.manifests import Manifest, manifest
 
 NAME = "database-isolation"
 

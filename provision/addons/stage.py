@@ -12,20 +12,20 @@ from typing import TypeVar
 
 from pydantic import TypeAdapter
 
-from analysis.core.cidr import covers
-from analysis.core.fleet import ClusterHandle
-from analysis.core.formatting import format_list
-from analysis.core.plan import DATABASE, BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
-from analysis.formation.members import database_of
-from provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
-from provision.addons.cluster import AddonCluster, ClusterNode, Installation
-from provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
-from provision.environment.model import Environment
-from provision.environment.sections.addons import Addon
-from provision.environment.sections.database import AccessSettings
-from provision.environment.values import Cpu, Memory
-from provision.errors import ProvisionError
-from provision.steps import Step, StepContext, StepRunner
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.cidr import covers
+from meshproof.model.fleet import ClusterHandle
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import DATABASE, BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
+from meshproof.provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
+from meshproof.provision.addons.cluster import AddonCluster, ClusterNode, Installation
+from meshproof.provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.addons import Addon
+from meshproof.provision.environment.sections.database import AccessSettings
+from meshproof.provision.environment.values import Cpu, Memory
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.steps import Step, StepContext, StepRunner
 
 T = TypeVar("T")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from provision.addons.cluster import AddonCluster
+from meshproof.provision.addons.cluster import AddonCluster
 
 MANIFEST = "https://raw.githubusercontent.com/rancher/local-path-provisioner/v0.0.37/deploy/local-path-storage.yaml"
 IS_DEFAULT = "storageclass.kubernetes.io/is-default-class"

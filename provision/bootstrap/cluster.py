@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from provision.bootstrap.k3s import K3s
-from provision.bootstrap.kubeadm import Kubeadm
-from provision.bootstrap.ssh import RemoteHost
-from provision.cluster_spec import ClusterSpec, Distribution, Host
-from provision.errors import ProvisionError
-from provision.steps import Step, StepContext, StepRunner
+from meshproof.provision.bootstrap.k3s import K3s
+from meshproof.provision.bootstrap.kubeadm import Kubeadm
+from meshproof.provision.bootstrap.ssh import RemoteHost
+from meshproof.provision.cluster_spec import ClusterSpec, Distribution, Host
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.steps import Step, StepContext, StepRunner
 
 if TYPE_CHECKING:
-    from provision.progress import Progress
+    from meshproof.provision.progress import Progress
 
 _INSTALL_TIMEOUT_S = 900
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import yaml
 
-from provision.bootstrap.ssh import RemoteHost
-from provision.cluster_spec import ClusterSpec
-from provision.steps import StepContext
+from meshproof.provision.bootstrap.ssh import RemoteHost
+from meshproof.provision.cluster_spec import ClusterSpec
+from meshproof.provision.steps import StepContext
 
 _SERVERS = 3
 

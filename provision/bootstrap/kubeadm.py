@@ -13,9 +13,9 @@ import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from provision.bootstrap.ssh import RemoteHost
-from provision.cluster_spec import ClusterSpec, Host
-from provision.steps import StepContext
+from meshproof.provision.bootstrap.ssh import RemoteHost
+from meshproof.provision.cluster_spec import ClusterSpec, Host
+from meshproof.provision.steps import StepContext
 
 _API_VERSIONS = {
     "InitConfiguration": "kubeadm.k8s.io/v1beta4",

@@ -6,10 +6,10 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from provision.cluster_spec import Host
-from provision.errors import ProvisionError
-from provision.ssh_command import ROOT, strict_options
-from provision.steps import StepContext
+from meshproof.provision.cluster_spec import Host
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.ssh_command import ROOT, strict_options
+from meshproof.provision.steps import StepContext
 
 SCRIPTS = Path(__file__).with_name("scripts")
 

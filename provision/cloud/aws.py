@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-from provision.cloud.aws_facts import COMMANDS, GATEWAY_COMMANDS, TRANSIT_ROUTES
-from provision.errors import ProvisionError
-from provision.extras import missing_extra
+from meshproof.provision.cloud.aws_facts import COMMANDS, GATEWAY_COMMANDS, TRANSIT_ROUTES
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.extras import missing_extra
 
 try:
     import boto3

@@ -8,9 +8,9 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from analysis.core.cidr import covers
-from analysis.core.plan import RegionPlan
-from analysis.facts import (
+from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
     CloudNetworks,
     CloudRoute,
     CloudVpc,
@@ -25,9 +25,9 @@ from analysis.facts import (
     SecurityRule,
     TransitAttachment,
 )
-from analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
-from provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
-from provision.errors import ProvisionError
+from meshproof.model.plan import RegionPlan
+from meshproof.provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
+from meshproof.provision.errors import ProvisionError
 
 COMMANDS = {
     "Vpcs": "describe-vpcs",

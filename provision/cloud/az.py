@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
 
-from provision.errors import ProvisionError
-from provision.steps import StepContext
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.steps import StepContext
 
 _ADVICE = {
     "Subscription '.*' not (found|recognized)|SubscriptionNotFound": (

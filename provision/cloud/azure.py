@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from provision.errors import ProvisionError
+from meshproof.provision.errors import ProvisionError
 
 LISTABLE_KINDS = ("vnet", "nsg", "nic", "public-ip")
 """Resource types that az lists for an entire subscription. Route tables are fetched by id."""
@@ -98,7 +98,10 @@ def _run(command: list[str]) -> tuple[int, str, str]:
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
-        env={**os.environ, "AZURE_CORE_DISABLE_CONCURRENT_IDS": "true"},  # see `provision.cloud.az.Az.for_each`
+        env={
+            **os.environ,
+            "AZURE_CORE_DISABLE_CONCURRENT_IDS": "true",
+        },  # see `meshproof.provision.cloud.az.Az.for_each`
         text=True,
         start_new_session=True,
     ) as process:

@@ -12,9 +12,11 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Any
 
-from analysis.core.cidr import covers, overlaps
-from analysis.core.plan import RegionPlan
-from analysis.facts import (
+from meshproof.analysis.underlay.security_groups.evaluation import AZURE_PLATFORM_CIDR, NON_PUBLIC_CIDRS
+from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE, ICMP, TCP, UDP, WITH_PORTS
+from meshproof.analysis.underlay.vpc import AZURE_DEFAULT_BLACKHOLES
+from meshproof.model.cidr import covers, overlaps
+from meshproof.model.facts import (
     CloudNetworks,
     CloudRoute,
     CloudVpc,
@@ -26,11 +28,9 @@ from analysis.facts import (
     SecurityGroup,
     SecurityRule,
 )
-from analysis.underlay.security_groups.evaluation import AZURE_PLATFORM_CIDR, NON_PUBLIC_CIDRS
-from analysis.underlay.security_groups.flow_sets import ANYWHERE, ICMP, TCP, UDP, WITH_PORTS
-from analysis.underlay.vpc import AZURE_DEFAULT_BLACKHOLES
-from provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
-from provision.errors import ProvisionError
+from meshproof.model.plan import RegionPlan
+from meshproof.provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
+from meshproof.provision.errors import ProvisionError
 
 KINDS = ("vnet", "nsg", "nic", "public-ip", "route-table")
 """The required resource types, by their `az network` names."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from analysis.core.plan import RegionPlan
-from analysis.facts import CloudNetworks
-from provision.cloud.tags import ENVIRONMENT_TAG
+from meshproof.model.facts import CloudNetworks
+from meshproof.model.plan import RegionPlan
+from meshproof.provision.cloud.tags import ENVIRONMENT_TAG
 
 SUPPORTED_CLOUDS = ("aws", "azure")
 
@@ -26,13 +26,13 @@ def query_cloud(
         ProvisionError: the query failed, or no VPC matches a region.
     """
     if cloud == "azure":
-        from provision.cloud import azure, azure_facts
+        from meshproof.provision.cloud import azure, azure_facts
 
         lists = azure.query_azure(subscription)
         if provisioned:
             lists["vnet"] = [v for v in lists["vnet"] if (v.get("tags") or {}).get(ENVIRONMENT_TAG) == provisioned]
         return azure_facts.parse_networks(regions, lists)
-    from provision.cloud import aws, aws_facts, ec2
+    from meshproof.provision.cloud import aws, aws_facts, ec2
 
     responses = aws.query_aws([region.name for region in regions])
     for lists in responses.values() if provisioned else ():

@@ -15,9 +15,9 @@ from typing import Any
 
 from tenacity import Retrying, retry_if_exception, stop_after_attempt, wait_exponential
 
-from provision.errors import ProvisionError
-from provision.extras import missing_extra
-from provision.steps import StepContext
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.extras import missing_extra
+from meshproof.provision.steps import StepContext
 
 try:
     import boto3

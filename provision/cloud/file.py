@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 
 from pydantic import TypeAdapter
 
-from analysis.facts import CloudNetworks
-from provision.cloud.aws_facts import parse_networks
-from provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
-from provision.environment.errors import one_of
-from provision.errors import ProvisionError
-from provision.json_documents import json_documents
+from meshproof.model.facts import CloudNetworks
+from meshproof.provision.cloud.aws_facts import parse_networks
+from meshproof.provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
+from meshproof.provision.environment.errors import one_of
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.json_documents import json_documents
 
 if TYPE_CHECKING:
-    from provision.environment.model import Environment
+    from meshproof.provision.environment.model import Environment
 
 
 def generate_cloud_file(environment: Environment, saved: Mapping[str, Path]) -> str:

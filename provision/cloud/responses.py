@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.plan import RegionPlan
+from meshproof.model.plan import RegionPlan
 
 
 @dataclass(frozen=True)

@@ -10,22 +10,22 @@ from pathlib import Path
 from stat import S_IRWXG, S_IRWXO, S_ISREG
 from urllib.parse import urlsplit
 
-from analysis.core.cidr import ADDRESS_BITS, covers, overlaps
-from analysis.core.formatting import format_list
-from analysis.core.plan import CLUSTERSET_DOMAIN, BgpTopology, Cni, Encapsulation
-from analysis.core.suggestions import closest_match
-from kube.config import Kubeconfig, read_kubeconfig
-from kube.errors import KubeconfigError
-from provision.environment.cni_checks import check_cni
-from provision.environment.database_checks import check_database
-from provision.environment.errors import Location, Problem, one_of
-from provision.environment.gate_checks import check_gate
-from provision.environment.ipv6_checks import check_ipv6
-from provision.environment.model import CLOUDS, DNS_HOST, Environment
-from provision.environment.policy_checks import check_policy
-from provision.environment.provider_checks import check_provider
-from provision.environment.sections.regions import Region
-from provision.environment.values import serialize_port_range
+from meshproof.kube.config import Kubeconfig, read_kubeconfig
+from meshproof.kube.errors import KubeconfigError
+from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import CLUSTERSET_DOMAIN, BgpTopology, Cni, Encapsulation
+from meshproof.model.suggestions import closest_match
+from meshproof.provision.environment.cni_checks import check_cni
+from meshproof.provision.environment.database_checks import check_database
+from meshproof.provision.environment.errors import Location, Problem, one_of
+from meshproof.provision.environment.gate_checks import check_gate
+from meshproof.provision.environment.ipv6_checks import check_ipv6
+from meshproof.provision.environment.model import CLOUDS, DNS_HOST, Environment
+from meshproof.provision.environment.policy_checks import check_policy
+from meshproof.provision.environment.provider_checks import check_provider
+from meshproof.provision.environment.sections.regions import Region
+from meshproof.provision.environment.values import serialize_port_range
 
 RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)

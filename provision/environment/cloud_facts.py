@@ -8,10 +8,10 @@ from pathlib import Path
 
 from pydantic import TypeAdapter, ValidationError
 
-from analysis.facts import CloudNetworks
-from provision.environment.errors import EnvironmentFileError, Problem, one_of, problem_from_pydantic
-from provision.environment.sections.cloud import CloudFactsFile
-from provision.environment.yaml_document import read_yaml
+from meshproof.model.facts import CloudNetworks
+from meshproof.provision.environment.errors import EnvironmentFileError, Problem, one_of, problem_from_pydantic
+from meshproof.provision.environment.sections.cloud import CloudFactsFile
+from meshproof.provision.environment.yaml_document import read_yaml
 
 SAMPLE = "networks: with the VPCs of all regions; docs/guides/cloud-facts.md has an example"
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.plan import BgpTopology, Cni, Encapsulation, Encryption
-from provision.environment.errors import Problem
-from provision.environment.model import Environment
+from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Encryption
+from meshproof.provision.environment.errors import Problem
+from meshproof.provision.environment.model import Environment
 
 ENCAPSULATIONS = {
     Cni.CALICO_BGP: (Encapsulation.IPIP, Encapsulation.VXLAN, Encapsulation.NONE),

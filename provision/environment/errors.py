@@ -11,9 +11,9 @@ from typing import Any, get_args
 from pydantic import BaseModel
 from pydantic_core import ErrorDetails
 
-from analysis.core.suggestions import closest_match
-from provision.environment.sections.provider import PROVIDER_KINDS
-from provision.errors import ProvisionError
+from meshproof.model.suggestions import closest_match
+from meshproof.provision.environment.sections.provider import PROVIDER_KINDS
+from meshproof.provision.errors import ProvisionError
 
 Location = tuple[str | int, ...]
 """Keys and indexes from the document root to a value: ("regions", 1, "pod_cidr")."""

@@ -8,11 +8,11 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from provision.environment.checks import check_key_files, check_kubeconfigs, check_plan
-from provision.environment.cloud_facts import read_cloud_file
-from provision.environment.errors import EnvironmentFileError, Problem, problem_from_pydantic
-from provision.environment.model import Environment
-from provision.environment.yaml_document import YamlDocument, read_yaml
+from meshproof.provision.environment.checks import check_key_files, check_kubeconfigs, check_plan
+from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.errors import EnvironmentFileError, Problem, problem_from_pydantic
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.yaml_document import YamlDocument, read_yaml
 
 
 def load_environment(path: Path, *, kubeconfigs: bool = True) -> Environment:

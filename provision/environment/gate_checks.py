@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.catalogue import ALL, load_catalogue
-from analysis.core.suggestions import did_you_mean
-from provision.environment.errors import Problem
-from provision.environment.model import Environment
+from meshproof.model.catalogue import ALL, load_catalogue
+from meshproof.model.suggestions import did_you_mean
+from meshproof.provision.environment.errors import Problem
+from meshproof.provision.environment.model import Environment
 
 
 def check_gate(environment: Environment) -> Iterator[Problem]:

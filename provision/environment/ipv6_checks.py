@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from provision.environment.errors import Problem
-from provision.environment.model import Environment
+from meshproof.provision.environment.errors import Problem
+from meshproof.provision.environment.model import Environment
 
 
 def check_ipv6(environment: Environment) -> Iterator[Problem]:

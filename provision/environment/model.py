@@ -12,8 +12,9 @@ from typing import Annotated, Self
 import yaml
 from pydantic import Field, StrictBool, TypeAdapter, ValidationError
 
-from analysis.core.cidr import ADDRESS_BITS, overlaps
-from analysis.core.plan import (
+from meshproof.kube.config import default_kubeconfig
+from meshproof.model.cidr import ADDRESS_BITS, overlaps
+from meshproof.model.plan import (
     REFLECTOR_LABEL,
     BgpTopology,
     Budgets,
@@ -27,24 +28,23 @@ from analysis.core.plan import (
     UnderlayPlan,
     Waiver,
 )
-from kube.config import default_kubeconfig
-from provision.environment.sections.access import DnsSettings, Egress, Outside, Probes, Ssh
-from provision.environment.sections.addons import AddonSettings
-from provision.environment.sections.budgets import BudgetSettings, Soak
-from provision.environment.sections.database import Database
-from provision.environment.sections.gate import ScopeSettings, WaiverSettings
-from provision.environment.sections.outages import OutageSettings
-from provision.environment.sections.policy import PolicyIntent
-from provision.environment.sections.provider import (
+from meshproof.provision.environment.sections.access import DnsSettings, Egress, Outside, Probes, Ssh
+from meshproof.provision.environment.sections.addons import AddonSettings
+from meshproof.provision.environment.sections.budgets import BudgetSettings, Soak
+from meshproof.provision.environment.sections.database import Database
+from meshproof.provision.environment.sections.gate import ScopeSettings, WaiverSettings
+from meshproof.provision.environment.sections.outages import OutageSettings
+from meshproof.provision.environment.sections.policy import PolicyIntent
+from meshproof.provision.environment.sections.provider import (
     AttachSettings,
     CloudSettings,
     LabSettings,
     ProviderSettings,
 )
-from provision.environment.sections.regions import CniSettings, Region, RouteReflectors, Underlay
-from provision.environment.sections.section import Section
-from provision.environment.values import DnsLabel, FilePath, IntRange, Word, at_least
-from provision.errors import ProvisionError
+from meshproof.provision.environment.sections.regions import CniSettings, Region, RouteReflectors, Underlay
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import DnsLabel, FilePath, IntRange, Word, at_least
+from meshproof.provision.errors import ProvisionError
 
 DEFAULT_BLOCK_SIZE = {Cni.CALICO_BGP: 26, Cni.CILIUM_CLUSTERMESH: 24, Cni.NATIVE: 24}
 DEFAULT_ENCAPSULATION = {

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.plan import CLIENT, DATABASE, PolicyRole
-from analysis.core.suggestions import closest_match
-from provision.environment.errors import Location, Problem, one_of
-from provision.environment.model import Environment
-from provision.environment.sections.policy import PolicyIntent, RoleSettings
+from meshproof.model.plan import CLIENT, DATABASE, PolicyRole
+from meshproof.model.suggestions import closest_match
+from meshproof.provision.environment.errors import Location, Problem, one_of
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.policy import PolicyIntent, RoleSettings
 
 
 def check_policy(environment: Environment) -> Iterator[Problem]:

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.cidr import ADDRESS_BITS, covers, overlaps
-from analysis.core.formatting import format_list
-from analysis.core.plan import Encapsulation
-from provision.cluster_spec import FIRST_NODE, Distribution
-from provision.environment.errors import Location, Problem, one_of
-from provision.environment.model import Environment
-from provision.environment.sections.provider import AwsSettings, CloudSettings, ProvisionedSettings, SshSettings
+from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Encapsulation
+from meshproof.provision.cluster_spec import FIRST_NODE, Distribution
+from meshproof.provision.environment.errors import Location, Problem, one_of
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.provider import (
+    AwsSettings,
+    CloudSettings,
+    ProvisionedSettings,
+    SshSettings,
+)
 
 
 def check_provider(environment: Environment) -> Iterator[Problem]:

@@ -9,9 +9,9 @@ from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from analysis.core.plan import UnderlayPlan
-from provision.environment.model import Environment
-from provision.environment.values import serialize_duration, serialize_port_range
+from meshproof.model.plan import UnderlayPlan
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.values import serialize_duration, serialize_port_range
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/environment.schema.json"
 

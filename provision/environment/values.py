@@ -20,8 +20,8 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError, core_schema
 
-from analysis.core.cidr import find_overlaps
-from analysis.core.plan import REFLECTOR_LABEL
+from meshproof.model.cidr import find_overlaps
+from meshproof.model.plan import REFLECTOR_LABEL
 
 _DURATION_UNITS = {"ms": "milliseconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 _DURATION = re.compile(r"^(\d+(\.\d+)?(ms|s|m|h|d))+$")

@@ -10,10 +10,10 @@ from typing import Any
 
 import yaml
 
-from provision.environment.errors import EnvironmentFileError, Location, Problem, format_value
+from meshproof.provision.environment.errors import EnvironmentFileError, Location, Problem, format_value
 
 MERGE_KEY = "<<"
-SAMPLE = "name:, cni: and regions:; environments/ has samples"
+SAMPLE = "name:, cni: and regions:; examples/environments/ has samples"
 
 _SECRET_KEY = re.compile(
     r"^(.*[-_])?(token|password|passwd|passphrase|secret|secret[-_]?key|access[-_]?key|api[-_]?key|private[-_]?key"

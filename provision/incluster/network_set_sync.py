@@ -17,7 +17,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any
 from urllib.parse import quote
 
-from provision.incluster.api import request
+from meshproof.provision.incluster.api import request
 
 READY_PORT = 8081
 """Accepts connections once every set has been written."""

@@ -7,7 +7,7 @@ import sys
 import time
 from http.client import HTTPException
 
-from provision.incluster.api import request
+from meshproof.provision.incluster.api import request
 
 
 def restore(path: str, replicas: int) -> None:

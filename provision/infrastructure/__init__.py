@@ -13,14 +13,14 @@ from datetime import datetime
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Protocol
 
-from provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, RUN_TAG
-from provision.cluster_spec import FIRST_NODE
-from provision.errors import ProvisionError
+from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, RUN_TAG
+from meshproof.provision.cluster_spec import FIRST_NODE
+from meshproof.provision.errors import ProvisionError
 
 if TYPE_CHECKING:
-    from analysis.core.plan import Plan, RegionPlan
-    from provision.cluster_spec import Host
-    from provision.infrastructure.state import ProvisioningRun
+    from meshproof.model.plan import Plan, RegionPlan
+    from meshproof.provision.cluster_spec import Host
+    from meshproof.provision.infrastructure.state import ProvisioningRun
 
 
 SSH_USER = "ubuntu"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from provision.environment.sections.provider import CloudSettings
-from provision.errors import ProvisionError
-from provision.infrastructure import GIB
+from meshproof.provision.environment.sections.provider import CloudSettings
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.infrastructure import GIB
 
 _SIZES = {2: "large", 4: "xlarge", 8: "2xlarge", 16: "4xlarge"}
 _FAMILIES = ("m5.{size}", "m6i.{size}", "Standard_D{vcpus}s_v3", "Standard_D{vcpus}s_v5")

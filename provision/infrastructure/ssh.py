@@ -6,20 +6,20 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from provision.bootstrap.ssh import RemoteHost
-from provision.cloud.tags import ENVIRONMENT_TAG, RUN_TAG
-from provision.cluster_spec import Host
-from provision.environment.sections.access import Ssh
-from provision.environment.sections.provider import SshSettings
-from provision.infrastructure import ManagedResource, is_managed
-from provision.infrastructure.state import ProvisioningRun, StateDirectory
-from provision.ssh_command import proxy_command
-from provision.steps import Step, StepRunner
+from meshproof.provision.bootstrap.ssh import RemoteHost
+from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, RUN_TAG
+from meshproof.provision.cluster_spec import Host
+from meshproof.provision.environment.sections.access import Ssh
+from meshproof.provision.environment.sections.provider import SshSettings
+from meshproof.provision.infrastructure import ManagedResource, is_managed
+from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
+from meshproof.provision.ssh_command import proxy_command
+from meshproof.provision.steps import Step, StepRunner
 
 
 @dataclass
 class SshInfrastructure:
-    """Implements `provision.infrastructure.Infrastructure`."""
+    """Implements `meshproof.provision.infrastructure.Infrastructure`."""
 
     environment: str
     settings: SshSettings

@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from filelock import FileLock, Timeout
 
-from provision.bootstrap.ssh import RemoteHost
-from provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
-from provision.cluster_spec import Host
-from provision.errors import ProvisionError
-from provision.files import state_home, write_secret
+from meshproof.provision.bootstrap.ssh import RemoteHost
+from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
+from meshproof.provision.cluster_spec import Host
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.files import state_home, write_secret
 
 
 @dataclass(frozen=True)
@@ -66,7 +66,7 @@ class NodeAccess:
 
 
 class StateDirectory:
-    """`environments/NAME` in $MESHPROOF_HOME or the XDG state directory, private to the user."""
+    """`examples/environments/NAME` in $MESHPROOF_HOME or the XDG state directory, private to the user."""
 
     def __init__(self, environment: str) -> None:
         self.path = state_home().absolute() / "environments" / environment

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
-from analysis.core.fleet import OutageMode
-from analysis.facts.outage import PodTermination
-from provision.errors import ProvisionError
+from meshproof.model.facts.outage import PodTermination
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.errors import ProvisionError
 
 
 @dataclass(frozen=True)

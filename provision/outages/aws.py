@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import ClassVar, TypeVar
 
-from analysis.core.fleet import OutageMode
-from analysis.core.plan import Encapsulation, Plan
-from provision.cloud.ec2 import NOT_FOUND, Ec2, Json, tags_of
-from provision.cloud.tags import OUTAGES_TAG
-from provision.outages import OutageError, OutageRequest
-from provision.outages.cloud import require_nodes, run_steps
-from provision.outages.journaled import OutagePlanner, OutageSteps
-from provision.steps import StepContext
+from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.provision.cloud.ec2 import NOT_FOUND, Ec2, Json, tags_of
+from meshproof.provision.cloud.tags import OUTAGES_TAG
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages.cloud import require_nodes, run_steps
+from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
+from meshproof.provision.steps import StepContext
 
 T = TypeVar("T")
 

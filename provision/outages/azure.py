@@ -10,14 +10,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 
-from analysis.core.fleet import OutageMode
-from analysis.core.plan import Plan
-from provision.cloud.az import Az
-from provision.cloud.tags import OUTAGES_TAG
-from provision.outages import OutageError, OutageRequest
-from provision.outages.cloud import require_nodes, run_steps
-from provision.outages.journaled import OutagePlanner, OutageSteps
-from provision.outages.recovery import Remedy
+from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import Plan
+from meshproof.provision.cloud.az import Az
+from meshproof.provision.cloud.tags import OUTAGES_TAG
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages.cloud import require_nodes, run_steps
+from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
+from meshproof.provision.outages.recovery import Remedy
 
 T = TypeVar("T")
 Json = dict[str, Any]

@@ -7,18 +7,18 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import TypeVar
 
-from analysis.core.cidr import covers
-from analysis.core.fleet import ClusterHandle
-from analysis.core.formatting import format_list
-from analysis.core.plan import Plan
-from provision.cloud.tags import OUTAGES_TAG
-from provision.connection import connected
-from provision.errors import ProvisionError
-from provision.files import state_home
-from provision.outages import OutageError
-from provision.outages.journal import Journal
-from provision.progress import NoProgress
-from provision.steps import Step, StepContext, StepRunner
+from meshproof.model.cidr import covers
+from meshproof.model.fleet import ClusterHandle
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Plan
+from meshproof.provision.cloud.tags import OUTAGES_TAG
+from meshproof.provision.connection import connected
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.files import state_home
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.journal import Journal
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.steps import Step, StepContext, StepRunner
 
 T = TypeVar("T")
 

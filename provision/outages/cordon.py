@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import ClassVar
 
-from analysis.core.fleet import ClusterHandle, Fleet
-from kube.cluster import Cluster
-from provision.connection import connected
-from provision.outages import OutageError
-from provision.outages.journaled import journaled
+from meshproof.kube.cluster import Cluster
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.journaled import journaled
 
 NODES = "/api/v1/nodes"
 

@@ -7,11 +7,11 @@ from datetime import timedelta
 
 from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
-from analysis.core.fleet import Fleet
-from kube.cluster import Cluster, KubeObject
-from kube.errors import AdmissionError, ApiError
-from kube.pods import dry_run_pod, pull_failure, with_settings
-from provision.outages import OutageError
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import AdmissionError, ApiError
+from meshproof.kube.pods import dry_run_pod, pull_failure, with_settings
+from meshproof.model.fleet import Fleet
+from meshproof.provision.outages import OutageError
 
 LABEL = "meshproof/outage"
 START_TIMEOUT = timedelta(minutes=2)

@@ -15,11 +15,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from analysis.core.fleet import Fleet
-from provision.files import labs_root, state_home
-from provision.outages import OutageError, OutageRequest, recovery
-from provision.outages.recovery import Remedy
-from provision.process import Process
+from meshproof.model.fleet import Fleet
+from meshproof.provision.files import labs_root, state_home
+from meshproof.provision.outages import OutageError, OutageRequest, recovery
+from meshproof.provision.outages.recovery import Remedy
+from meshproof.provision.process import Process
 
 JOURNAL_FILE = "outage.json"
 """The journal's file name in a state directory."""
@@ -220,7 +220,7 @@ def journals() -> Iterator[tuple[str, Journal]]:
 
 
 def _state_directories() -> list[Path]:
-    return [*sorted(labs_root().glob("*/")), *sorted(state_home().glob("environments/*/"))]
+    return [*sorted(labs_root().glob("*/")), *sorted(state_home().glob("examples/environments/*/"))]
 
 
 def _root() -> Path:

@@ -9,11 +9,11 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from types import FrameType
 
-from analysis.core.fleet import Capability, Fleet, OutageMode
-from analysis.facts.outage import PodTermination
-from provision.outages import OutageError, OutageRequest
-from provision.outages.journal import journal_of
-from provision.outages.recovery import Remedy
+from meshproof.model.facts.outage import PodTermination
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages.journal import journal_of
+from meshproof.provision.outages.recovery import Remedy
 
 TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 
@@ -36,7 +36,7 @@ OutagePlanner = Callable[[OutageRequest], OutageSteps]
 
 
 class JournaledOutages:
-    """Implements `provision.outages.Outages` for the modes that have a planner and that the fleet allows."""
+    """Implements `meshproof.provision.outages.Outages` for the modes that have a planner and that the fleet allows."""
 
     def __init__(self, fleet: Fleet, planners: Mapping[OutageMode, OutagePlanner]) -> None:
         self._environment = fleet.plan.name

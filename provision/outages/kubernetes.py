@@ -6,19 +6,19 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
-from analysis.core.fleet import Fleet, OutageMode
-from analysis.facts.outage import PodTermination
-from analysis.formation.members import database_of
-from kube.database import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.database import (
     STATEFUL_SET,
     controller_of,
 )
-from provision.connection import connected
-from provision.outages import PARTITION_MODES, OutageError, OutageRequest
-from provision.outages.journaled import OutagePlanner, OutageSteps
-from provision.outages.partition import plan_partition
-from provision.outages.pods import TargetPods, delete_targets, find_database_pods, wait_for_termination
-from provision.outages.replicas import (
+from meshproof.model.facts.outage import PodTermination
+from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest
+from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
+from meshproof.provision.outages.partition import plan_partition
+from meshproof.provision.outages.pods import TargetPods, delete_targets, find_database_pods, wait_for_termination
+from meshproof.provision.outages.replicas import (
     DEPLOYMENTS,
     STATEFUL_SETS,
     RestoreReplicas,
@@ -28,8 +28,8 @@ from provision.outages.replicas import (
     start_timer,
     with_timer,
 )
-from provision.outages.routing import routing_pods
-from provision.outages.sigkill import kill_all
+from meshproof.provision.outages.routing import routing_pods
+from meshproof.provision.outages.sigkill import kill_all
 
 OPERATOR_DELAY = timedelta(seconds=30)
 """An operator's timer fires this much later, so that it finds its StatefulSet as it left it."""

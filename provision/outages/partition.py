@@ -15,14 +15,14 @@ from ipaddress import collapse_addresses
 from math import ceil
 from typing import ClassVar
 
-from analysis.core.fleet import DEFAULT_REQUEST_TIMEOUT, ClusterHandle, Fleet, OutageMode
-from analysis.core.plan import Plan
-from analysis.facts.outage import PodTermination
-from kube.cluster import KubeObject
-from kube.nodes import list_nodes, supported_nodes_affinity
-from provision.connection import connected
-from provision.outages import OutageError, OutageRequest, jobs
-from provision.outages.journaled import OutageSteps
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.nodes import list_nodes, supported_nodes_affinity
+from meshproof.model.facts.outage import PodTermination
+from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT, ClusterHandle, Fleet, OutageMode
+from meshproof.model.plan import Plan
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import OutageError, OutageRequest, jobs
+from meshproof.provision.outages.journaled import OutageSteps
 
 CONTAINER = "partition"
 

@@ -9,20 +9,20 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from http import HTTPStatus
 
-from analysis.core.fleet import ClusterHandle
-from analysis.core.plan import DatabasePlan
-from analysis.facts.outage import PodTermination
-from kube.cluster import KubeObject
-from kube.database import (
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.database import (
     controller_of,
     database_container,
     has_ephemeral_store,
     select_database_pods,
 )
-from kube.errors import suppress_status
-from provision.connection import connected
-from provision.outages import OutageError
-from provision.outages.replicas import has_stopped, list_pods, pods_path
+from meshproof.kube.errors import suppress_status
+from meshproof.model.facts.outage import PodTermination
+from meshproof.model.fleet import ClusterHandle
+from meshproof.model.plan import DatabasePlan
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.replicas import has_stopped, list_pods, pods_path
 
 DELETION_MARGIN = timedelta(seconds=60)
 """Time beyond the grace period for the kubelet and the API server to remove a pod."""

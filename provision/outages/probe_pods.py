@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from analysis.core.fleet import ClusterHandle
-from kube.labels import OWNED, ROLE, RUN, churn_prefix
-from provision.connection import connected
-from provision.outages import OutageError
-from provision.outages.replicas import pods_path
+from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
+from meshproof.model.fleet import ClusterHandle
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.replicas import pods_path
 
 
 @dataclass(frozen=True)

@@ -10,15 +10,15 @@ from importlib import import_module
 from typing import Any, ClassVar, Protocol, cast
 
 KINDS = {
-    "aws-instances": "provision.outages.aws:StoppedInstances",
-    "aws-network-acl": "provision.outages.aws:DenyEntries",
-    "azure-peerings": "provision.outages.azure:DeletedPeerings",
-    "azure-vms": "provision.outages.azure:StoppedMachines",
-    "lab": "lab.outages:LabRemedy",
-    "partition": "provision.outages.partition:NftPartition",
-    "replicas": "provision.outages.replicas:RestoreReplicas",
-    "probe-pods": "provision.outages.probe_pods:DeleteProbePods",
-    "schedulable": "provision.outages.cordon:UncordonNode",
+    "aws-instances": "meshproof.provision.outages.aws:StoppedInstances",
+    "aws-network-acl": "meshproof.provision.outages.aws:DenyEntries",
+    "azure-peerings": "meshproof.provision.outages.azure:DeletedPeerings",
+    "azure-vms": "meshproof.provision.outages.azure:StoppedMachines",
+    "lab": "meshproof.lab.outages:LabRemedy",
+    "partition": "meshproof.provision.outages.partition:NftPartition",
+    "replicas": "meshproof.provision.outages.replicas:RestoreReplicas",
+    "probe-pods": "meshproof.provision.outages.probe_pods:DeleteProbePods",
+    "schedulable": "meshproof.provision.outages.cordon:UncordonNode",
 }
 """Kind of remedy -> "module:class". Imported only when a journal holds one."""
 

@@ -10,13 +10,13 @@ from typing import ClassVar
 
 from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_incrementing
 
-from analysis.core.fleet import ClusterHandle, Fleet
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError
-from provision.connection import connected
-from provision.incluster import python_container
-from provision.outages import OutageError, jobs
-from provision.outages.journaled import journaled
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.provision.connection import connected
+from meshproof.provision.incluster import python_container
+from meshproof.provision.outages import OutageError, jobs
+from meshproof.provision.outages.journaled import journaled
 
 DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
 

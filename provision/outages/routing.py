@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from analysis.core.fleet import Fleet
-from analysis.core.plan import BgpTopology, Cni, RegionPlan
-from kube.cluster import Cluster
-from provision.connection import connected
-from provision.outages import OutageError
-from provision.outages.pods import TargetPods, find_targets
+from meshproof.kube.cluster import Cluster
+from meshproof.model.fleet import Fleet
+from meshproof.model.plan import BgpTopology, Cni, RegionPlan
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.pods import TargetPods, find_targets
 
 SELECTORS = {Cni.CALICO_BGP: "k8s-app=calico-node", Cni.CILIUM_CLUSTERMESH: "k8s-app=clustermesh-apiserver"}
 

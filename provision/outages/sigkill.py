@@ -12,14 +12,14 @@ from datetime import timedelta
 
 from tenacity import Retrying, retry_if_not_result, stop_after_delay
 
-from analysis.core.fleet import ClusterHandle
-from kube.cluster import KubeObject
-from kube.errors import ProbeError
-from kube.exec import ExecStream, deadline_in
-from provision.connection import connected
-from provision.outages import OutageError
-from provision.outages.pods import TargetPods
-from provision.outages.replicas import POLL_BACKOFF, pods_path
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.exec import ExecStream, deadline_in
+from meshproof.model.fleet import ClusterHandle
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.pods import TargetPods
+from meshproof.provision.outages.replicas import POLL_BACKOFF, pods_path
 
 EXEC_TIMEOUT = timedelta(seconds=10)
 """Applies separately to starting a shell and to running the script."""

@@ -1,1 +1,1 @@
-"""The environment providers (attach, lab, provisioned), which `provision.provider` loads by name."""
+"""The environment providers (attach, lab, provisioned), which `meshproof.provision.provider` loads by name."""

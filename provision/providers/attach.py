@@ -9,7 +9,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from analysis.core.fleet import (
+from meshproof.model.facts import CloudNetworks, Gap
+from meshproof.model.fleet import (
     Capability,
     CloudAccount,
     ClusterHandle,
@@ -19,28 +20,27 @@ from analysis.core.fleet import (
     VantageKind,
     VantagePoint,
 )
-from analysis.core.formatting import format_list
-from analysis.core.plan import Cni
-from analysis.facts import CloudNetworks, Gap
-from provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
-from provision.errors import ProvisionError
-from provision.extras import has_extra
-from provision.identity import (
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Cni
+from meshproof.provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.extras import has_extra
+from meshproof.provision.identity import (
     detect_federation,
     identify,
     node_addresses,
     require_distinct_clusters,
     server_versions,
 )
-from provision.outages.cloud import heal_before_attaching
-from provision.outages.journal import journal_of
-from provision.ssh_command import node_command
+from meshproof.provision.outages.cloud import heal_before_attaching
+from meshproof.provision.outages.journal import journal_of
+from meshproof.provision.ssh_command import node_command
 
 if TYPE_CHECKING:
-    from provision.environment.model import Environment
-    from provision.outages import Outages
-    from provision.outages.journaled import OutagePlanner
-    from provision.progress import Progress
+    from meshproof.provision.environment.model import Environment
+    from meshproof.provision.outages import Outages
+    from meshproof.provision.outages.journaled import OutagePlanner
+    from meshproof.provision.progress import Progress
 
 CNI_CAPABILITIES = {
     Cni.CALICO_BGP: Capability.BGP,
@@ -51,7 +51,7 @@ CNI_CAPABILITIES = {
 
 @dataclass(frozen=True)
 class AttachProvider:
-    """Implements `provision.provider.Provider` without creating or deleting resources."""
+    """Implements `meshproof.provision.provider.Provider` without creating or deleting resources."""
 
     name: str = "attach"
 
@@ -112,8 +112,8 @@ class AttachProvider:
 
     def outages(self, fleet: Fleet) -> Outages:
         """Combine cloud and Kubernetes outages. For isolation, Kubernetes takes precedence because it has a timer."""
-        from provision.outages.journaled import JournaledOutages
-        from provision.outages.kubernetes import KubernetesOutages
+        from meshproof.provision.outages.journaled import JournaledOutages
+        from meshproof.provision.outages.kubernetes import KubernetesOutages
 
         return JournaledOutages(fleet, cloud_planners(fleet) | KubernetesOutages(fleet).planners)
 
@@ -136,7 +136,7 @@ class AttachProvider:
             except ProvisionError as error:
                 reason = str(error)
         elif fleet.cloud_facts:
-            from provision.environment.cloud_facts import read_cloud_file
+            from meshproof.provision.environment.cloud_facts import read_cloud_file
 
             return read_cloud_file(Path(fleet.cloud_facts), names)
         return CloudNetworks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))
@@ -189,11 +189,11 @@ def cloud_planners(fleet: Fleet) -> dict[OutageMode, OutagePlanner]:
     if (account := fleet.cloud_account) is None:
         return {}
     if account.cloud == "aws":
-        from provision.outages.aws import AwsOutages
+        from meshproof.provision.outages.aws import AwsOutages
 
         planners = AwsOutages(fleet.plan, account.id).planners
     else:
-        from provision.outages.azure import AzureOutages
+        from meshproof.provision.outages.azure import AzureOutages
 
         planners = AzureOutages(fleet.plan, account.id).planners
     return {mode: planners[mode] for mode in account.outage_modes}

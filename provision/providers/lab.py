@@ -10,37 +10,37 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
-from analysis.core.plan import Cni, Encapsulation
-from analysis.core.suggestions import did_you_mean
-from analysis.facts import POSTGRESQL, CloudNetworks, Gap
-from lab import state
-from lab.access import ROUTER, LabAccess
-from lab.access import environment as host_environment
-from lab.calico.authentication import supports_tcp_md5
-from lab.cluster.profiles import Profile, profile_of
-from lab.database import standin
-from lab.database.certificates import database_access
-from lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch, select_cni
-from lab.network import cloud_facts
-from lab.runtime.paths import LabFolder
-from lab.runtime.stages import Stage
-from lab.topology import TOPOLOGIES, LabTopology
-from provision.environment.file import load_environment
-from provision.environment.model import Environment
-from provision.environment.sections.provider import LabSettings
-from provision.errors import EnvironmentSpecError, ProvisionError
-from provision.lab_options import IMAGES_VARIABLE, PolicyPeers
-from provision.progress import NoProgress
+from meshproof.lab import state
+from meshproof.lab.access import ROUTER, LabAccess
+from meshproof.lab.access import environment as host_environment
+from meshproof.lab.calico.authentication import supports_tcp_md5
+from meshproof.lab.cluster.profiles import Profile, profile_of
+from meshproof.lab.database import standin
+from meshproof.lab.database.certificates import database_access
+from meshproof.lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch, select_cni
+from meshproof.lab.network import cloud_facts
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.stages import Stage
+from meshproof.lab.topology import TOPOLOGIES, LabTopology
+from meshproof.model.facts import POSTGRESQL, CloudNetworks, Gap
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet, OutageMode
+from meshproof.model.plan import Cni, Encapsulation
+from meshproof.model.suggestions import did_you_mean
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.provider import LabSettings
+from meshproof.provision.errors import EnvironmentSpecError, ProvisionError
+from meshproof.provision.lab_options import IMAGES_VARIABLE, PolicyPeers
+from meshproof.provision.progress import NoProgress
 
 if TYPE_CHECKING:
-    from provision.outages import Outages
-    from provision.progress import Progress
+    from meshproof.provision.outages import Outages
+    from meshproof.provision.progress import Progress
 
 
 @dataclass(frozen=True)
 class LabProvider:
-    """Implements `provision.provider.Provider` for temporary labs and those of `meshproof lab up`."""
+    """Implements `meshproof.provision.provider.Provider` for temporary labs and those of `meshproof lab up`."""
 
     name: str = "lab"
 
@@ -138,8 +138,8 @@ class LabProvider:
 
     def outages(self, fleet: Fleet) -> Outages:
         """Return the lab's outage injector. Raises `ProvisionError` if the lab is down."""
-        from lab.outages import LabOutages
-        from provision.outages.journaled import JournaledOutages
+        from meshproof.lab.outages import LabOutages
+        from meshproof.provision.outages.journaled import JournaledOutages
 
         return JournaledOutages(fleet, LabOutages(_lab(fleet), fleet).planners)
 
@@ -195,8 +195,8 @@ _NO_TCP_MD5 = (("BGP passwords", "configured but not enforced: this kernel lacks
 
 
 def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple[tuple[str, str], ...]:
-    from lab.kubeadm import rootfs
-    from lab.kubeadm.settings import KubeadmSettings
+    from meshproof.lab.kubeadm import rootfs
+    from meshproof.lab.kubeadm.settings import KubeadmSettings
 
     root = Path(KubeadmSettings.read(lab.folder).rootfs)
     containerd = rootfs.debian_version(root, "containerd")

@@ -8,17 +8,17 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from analysis.core.fleet import Capability, Fleet, VantageKind, VantagePoint
-from provision.errors import CompoundError, ProvisionError
-from provision.outages.cloud import heal_before_attaching
-from provision.pipeline import Pipeline
-from provision.progress import NoProgress
-from provision.providers.attach import AttachProvider
-from provision.steps import ProgressLog
+from meshproof.model.fleet import Capability, Fleet, VantageKind, VantagePoint
+from meshproof.provision.errors import CompoundError, ProvisionError
+from meshproof.provision.outages.cloud import heal_before_attaching
+from meshproof.provision.pipeline import Pipeline
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.providers.attach import AttachProvider
+from meshproof.provision.steps import ProgressLog
 
 if TYPE_CHECKING:
-    from provision.environment.model import Environment
-    from provision.progress import Progress
+    from meshproof.provision.environment.model import Environment
+    from meshproof.provision.progress import Progress
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_node_addresses, judge_pod_addresses, judge_service_addresses
+from meshproof.analysis.addressing.allocation import judge_node_addresses, judge_pod_addresses, judge_service_addresses
 
 
 @pytest.mark.requirement("NET-ADDR-006")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_block_ownership, judge_block_sizes, judge_blocks_in_pod_cidr
+from meshproof.analysis.addressing.allocation import judge_block_ownership, judge_block_sizes, judge_blocks_in_pod_cidr
 
 
 @pytest.mark.requirement("NET-ADDR-009")

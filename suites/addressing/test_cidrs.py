@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_cidrs_disjoint, judge_pod_cidrs_disjoint, judge_service_cidrs
+from meshproof.analysis.addressing.allocation import judge_cidrs_disjoint, judge_pod_cidrs_disjoint, judge_service_cidrs
 
 
 @pytest.mark.requirement("NET-ADDR-003")

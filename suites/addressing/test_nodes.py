@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_node_count, judge_node_names_unique
+from meshproof.analysis.addressing.allocation import judge_node_count, judge_node_names_unique
 
 
 @pytest.mark.requirement("NET-ADDR-012")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_subnets_as_planned, judge_vpcs_disjoint
+from meshproof.analysis.addressing.allocation import judge_subnets_as_planned, judge_vpcs_disjoint
 
 
 @pytest.mark.requirement("NET-ADDR-001")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.control_plane.datastore import (
+from meshproof.analysis.control_plane.datastore import (
     judge_ca_trust,
     judge_client_authentication,
     judge_credentials,

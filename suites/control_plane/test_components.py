@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.control_plane.health import judge_components_healthy, judge_same_datapath, judge_single_plugin
+from meshproof.analysis.control_plane.health import judge_components_healthy, judge_same_datapath, judge_single_plugin
 
 
 @pytest.mark.requirement("MESH-CP-001")

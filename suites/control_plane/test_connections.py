@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.control_plane.remote_clusters import (
+from meshproof.analysis.control_plane.remote_clusters import (
     judge_clusters_connected,
     judge_endpoints_open,
     judge_remotes_configured,

@@ -2,7 +2,11 @@
 
 import pytest
 
-from analysis.control_plane.datastore import judge_datastore_contents, judge_etcd_port_conflicts, judge_etcd_quorum
+from meshproof.analysis.control_plane.datastore import (
+    judge_datastore_contents,
+    judge_etcd_port_conflicts,
+    judge_etcd_quorum,
+)
 
 
 @pytest.mark.requirement("MESH-CP-003")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.control_plane.sync import judge_node_health
-from analysis.routing.bgp import judge_declared_peers, judge_sessions_established
+from meshproof.analysis.control_plane.sync import judge_node_health
+from meshproof.analysis.routing.bgp import judge_declared_peers, judge_sessions_established
 
 
 @pytest.mark.needs("bgp")

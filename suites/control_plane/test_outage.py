@@ -5,9 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.plan import mesh_name
-from analysis.routing.convergence import judge_convergence
-from scenarios.control_plane_outage import connected_to, in_ipcache
+from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.model.plan import mesh_name
+from meshproof.scenarios.control_plane_outage import connected_to, in_ipcache
 
 WATCH_DURATION = timedelta(seconds=3)
 """Long enough for every agent to detect the outage."""

@@ -4,17 +4,17 @@ import time
 
 import pytest
 
-from analysis.control_plane.global_services import (
+from meshproof.analysis.control_plane.global_services import (
     NEEDS_CONTROLLER,
     judge_global_services,
     judge_load_balancing,
     ready_remotes,
     supports_global_services,
 )
-from analysis.core.plan import mesh_name
-from analysis.core.verdict import not_tested
-from analysis.routing.convergence import judge_convergence
-from probes.runtime.polling import poll
+from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.model.plan import mesh_name
+from meshproof.model.verdict import not_tested
+from meshproof.probes.runtime.polling import poll
 
 
 @pytest.mark.supplementary

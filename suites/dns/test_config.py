@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.dns.config import (
+from meshproof.analysis.dns.config import (
     judge_cache_ttls,
     judge_dns_redundancy,
     judge_forward_persistence,

@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.routing.convergence import judge_convergence
-from scenarios.dns_outage import RESOLVER_TIMEOUT
+from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.scenarios.dns_outage import RESOLVER_TIMEOUT
 
 MONITOR_DURATION = timedelta(seconds=1.5)
 """Long enough for more than one sample per observer."""

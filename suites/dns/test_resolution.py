@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.dns.resolution import (
+from meshproof.analysis.dns.resolution import (
     judge_dns_exposure,
     judge_dns_over_tcp,
     judge_local_and_external_names,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.formation.client_access import (
+from meshproof.analysis.formation.client_access import (
     judge_health,
     judge_read_after_write,
     judge_reads_and_writes,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.formation.join_list import judge_join_lists
-from analysis.formation.membership import (
+from meshproof.analysis.formation.join_list import judge_join_lists
+from meshproof.analysis.formation.membership import (
     judge_advertised_names,
     judge_before_init,
     judge_clock_offsets,
@@ -13,7 +13,7 @@ from analysis.formation.membership import (
     judge_localities,
     judge_one_cluster,
 )
-from analysis.formation.versions import judge_versions
+from meshproof.analysis.formation.versions import judge_versions
 
 
 @pytest.mark.requirement("DB-FORM-001")

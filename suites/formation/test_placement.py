@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.formation.placement import judge_range_health, judge_replica_placement, judge_zone_goals
+from meshproof.analysis.formation.placement import judge_range_health, judge_replica_placement, judge_zone_goals
 
 
 @pytest.mark.requirement("DB-FORM-013")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.formation.namespaces import judge_bindings, judge_namespaces
-from analysis.formation.scheduling import (
+from meshproof.analysis.formation.namespaces import judge_bindings, judge_namespaces
+from meshproof.analysis.formation.scheduling import (
     judge_anti_affinity,
     judge_disruption_budget,
     judge_node_capacity,

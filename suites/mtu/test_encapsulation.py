@@ -2,13 +2,13 @@
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.mtu.encapsulation import (
+from meshproof.analysis.mtu.encapsulation import (
     judge_encapsulated,
     judge_external_tunnel_packets,
     judge_no_pod_address_leak,
     pcap_files,
 )
+from meshproof.model.verdict import Outcome
 
 
 @pytest.mark.requirement("NET-MTU-004")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.mtu.encryption import judge_encrypted
+from meshproof.analysis.mtu.encryption import judge_encrypted
 
 
 @pytest.mark.requirement("NET-MTU-012")

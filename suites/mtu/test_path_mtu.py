@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.formation.client_access import judge_large_rows
-from analysis.mtu.path_mtu import (
+from meshproof.analysis.formation.client_access import judge_large_rows
+from meshproof.analysis.mtu.path_mtu import (
     judge_bulk_transfers,
     judge_equal_mtu,
     judge_mtu_headroom,

@@ -2,14 +2,14 @@
 
 import pytest
 
-from analysis.policy.judges.allowed import (
+from meshproof.analysis.policy.judges.allowed import (
     judge_clients,
     judge_console_port,
     judge_database_ports,
     judge_dns,
     judge_intra_region,
 )
-from analysis.policy.judges.propagation import judge_baseline
+from meshproof.analysis.policy.judges.propagation import judge_baseline
 
 pytestmark = pytest.mark.needs("policy")
 

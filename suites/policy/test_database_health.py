@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.policy.judges.database_health import judge_formation, judge_readiness
+from meshproof.analysis.policy.judges.database_health import judge_formation, judge_readiness
 
 pytestmark = pytest.mark.needs("policy", "database")
 

@@ -2,9 +2,13 @@
 
 import pytest
 
-from analysis.policy.judges.access_table import render_access_table
-from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
-from analysis.policy.judges.propagation import judge_new_connections
+from meshproof.analysis.policy.judges.access_table import render_access_table
+from meshproof.analysis.policy.judges.denied import (
+    judge_undeclared_egress,
+    judge_undeclared_ingress,
+    judge_undeclared_ports,
+)
+from meshproof.analysis.policy.judges.propagation import judge_new_connections
 
 pytestmark = pytest.mark.needs("policy")
 

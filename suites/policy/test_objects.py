@@ -2,12 +2,12 @@
 
 import pytest
 
-from analysis.policy.judges.admission import judge_admission
-from analysis.policy.judges.coverage import judge_policy_coverage
-from analysis.policy.judges.labels import judge_labels
-from analysis.policy.judges.remote_endpoints import judge_remote_endpoints
-from analysis.policy.judges.rules import judge_matching, judge_satisfiable
-from analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
+from meshproof.analysis.policy.judges.admission import judge_admission
+from meshproof.analysis.policy.judges.coverage import judge_policy_coverage
+from meshproof.analysis.policy.judges.labels import judge_labels
+from meshproof.analysis.policy.judges.remote_endpoints import judge_remote_endpoints
+from meshproof.analysis.policy.judges.rules import judge_matching, judge_satisfiable
+from meshproof.analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
 
 
 @pytest.mark.requirement("NET-POL-002")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.policy.judges.removal import judge_removal
+from meshproof.analysis.policy.judges.removal import judge_removal
 
 
 @pytest.mark.requirement("NET-POL-017")

@@ -4,16 +4,16 @@ from functools import partial
 
 import pytest
 
-from analysis.facts import ProbeProtocol
-from analysis.reachability.dual_stack import judge_each_family
-from analysis.reachability.matrix import (
+from meshproof.analysis.reachability.dual_stack import judge_each_family
+from meshproof.analysis.reachability.matrix import (
     judge_between_clusters,
     judge_inside_clusters,
     judge_node_pairs,
     judge_source_preserved,
     judge_tunnel_hops,
 )
-from analysis.routing.native import judge_hop_count
+from meshproof.analysis.routing.native import judge_hop_count
+from meshproof.model.facts import ProbeProtocol
 
 
 @pytest.mark.requirement("NET-POD-001")

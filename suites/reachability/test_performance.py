@@ -2,10 +2,10 @@
 
 import pytest
 
-from analysis.reachability.database_paths import judge_database_ports, judge_database_routes
-from analysis.reachability.idle import judge_conntrack, judge_idle
-from analysis.reachability.loss import judge_flows, judge_loss
-from analysis.reachability.performance import (
+from meshproof.analysis.reachability.database_paths import judge_database_ports, judge_database_routes
+from meshproof.analysis.reachability.idle import judge_conntrack, judge_idle
+from meshproof.analysis.reachability.loss import judge_flows, judge_loss
+from meshproof.analysis.reachability.performance import (
     judge_jitter,
     judge_latency,
     judge_node_throughput,

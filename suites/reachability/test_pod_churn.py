@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.routing.convergence import judge_convergence
-from probes.runtime.mesh import concurrently
+from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.probes.runtime.mesh import concurrently
 
 REUSE_ATTEMPTS = 3
 """Not every CNI honors a requested IP, and other workloads may be allocated it first."""

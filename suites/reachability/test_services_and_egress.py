@@ -2,9 +2,9 @@
 
 import pytest
 
-from analysis.reachability.egress import judge_egress
-from analysis.reachability.leftover_pods import judge_no_leftovers
-from analysis.reachability.services import judge_remote_services
+from meshproof.analysis.reachability.egress import judge_egress
+from meshproof.analysis.reachability.leftover_pods import judge_no_leftovers
+from meshproof.analysis.reachability.services import judge_remote_services
 
 
 @pytest.mark.requirement("NET-POD-008")

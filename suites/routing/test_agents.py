@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.control_plane.remote_clusters import (
+from meshproof.analysis.control_plane.remote_clusters import (
     judge_agents_connected,
     judge_agents_healthy,
     judge_kvstore_endpoints,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.routing.bgp import (
+from meshproof.analysis.routing.bgp import (
     judge_ebgp_sessions,
     judge_full_mesh_disabled,
     judge_ibgp_sessions,
@@ -10,7 +10,7 @@ from analysis.routing.bgp import (
     judge_reflector_redundancy,
     judge_reflectors,
 )
-from analysis.routing.cluster_id import judge_cluster_identities
+from meshproof.analysis.routing.cluster_id import judge_cluster_identities
 
 
 @pytest.mark.requirement("NET-ROUTE-001")

@@ -6,12 +6,12 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.addressing.allocation import find_borrowable_address, find_free_block
-from analysis.core.layer import Layer
-from analysis.core.verdict import not_applicable
-from analysis.routing.convergence import judge_convergence
-from analysis.routing.expected import remote_blocks
-from scenarios.control_plane_outage import in_ipcache
+from meshproof.analysis.addressing.allocation import find_borrowable_address, find_free_block
+from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.analysis.routing.expected import remote_blocks
+from meshproof.model.layer import Layer
+from meshproof.model.verdict import not_applicable
+from meshproof.scenarios.control_plane_outage import in_ipcache
 
 IPAM_TIMEOUT = timedelta(seconds=5)
 """The time allowed for Calico IPAM to record or release a block affinity."""

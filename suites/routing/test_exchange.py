@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.routing.routes import judge_direct_paths, judge_exchanged_prefixes
+from meshproof.analysis.routing.routes import judge_direct_paths, judge_exchanged_prefixes
 
 
 @pytest.mark.requirement("NET-ROUTE-016")

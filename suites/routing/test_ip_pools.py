@@ -2,8 +2,13 @@
 
 import pytest
 
-from analysis.reachability.matrix import judge_source_preserved
-from analysis.routing.ip_pools import judge_masquerading, judge_outgoing_nat, judge_remote_pools, judge_tunnel_sources
+from meshproof.analysis.reachability.matrix import judge_source_preserved
+from meshproof.analysis.routing.ip_pools import (
+    judge_masquerading,
+    judge_outgoing_nat,
+    judge_remote_pools,
+    judge_tunnel_sources,
+)
 
 
 @pytest.mark.requirement("NET-ROUTE-013")

@@ -2,14 +2,14 @@
 
 import pytest
 
-from analysis.routing.routes import (
+from meshproof.analysis.routing.routes import (
     judge_next_hops,
     judge_no_local_service_routes,
     judge_remote_routes,
     judge_service_routes,
     judge_tunnel_devices,
 )
-from analysis.underlay.vpc import judge_pod_cidr_routes
+from meshproof.analysis.underlay.vpc import judge_pod_cidr_routes
 
 
 @pytest.mark.requirement("NET-ROUTE-008")

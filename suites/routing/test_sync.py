@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.control_plane.sync import judge_known_identities, judge_known_nodes, judge_tunnel_peers
+from meshproof.analysis.control_plane.sync import judge_known_identities, judge_known_nodes, judge_tunnel_peers
 
 
 @pytest.mark.needs("tunnel-map")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.survival.control_plane import judge_control_plane, judge_routing
+from meshproof.analysis.survival.control_plane import judge_control_plane, judge_routing
 
 pytestmark = pytest.mark.disruptive
 

@@ -2,8 +2,13 @@
 
 import pytest
 
-from analysis.survival.failover import judge_client_failover, judge_isolation, judge_pods_lost, judge_primary_lost
-from analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
+from meshproof.analysis.survival.failover import (
+    judge_client_failover,
+    judge_isolation,
+    judge_pods_lost,
+    judge_primary_lost,
+)
+from meshproof.analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
 
 pytestmark = pytest.mark.disruptive
 

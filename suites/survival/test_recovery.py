@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.survival.control_plane import judge_no_restarts
-from analysis.survival.recovery import judge_durability, judge_rejoin, judge_shutdown
+from meshproof.analysis.survival.control_plane import judge_no_restarts
+from meshproof.analysis.survival.recovery import judge_durability, judge_rejoin, judge_shutdown
 
 pytestmark = pytest.mark.disruptive
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.tls.authentication import (
+from meshproof.analysis.tls.authentication import (
     judge_console,
     judge_credentials,
     judge_demo_users,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.tls.certificates import (
+from meshproof.analysis.tls.certificates import (
     judge_ca_bundles,
     judge_ca_key,
     judge_key_modes,

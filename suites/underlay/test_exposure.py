@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.mtu.encapsulation import judge_tunnels_closed
-from analysis.underlay.nodes import judge_admin_access, judge_port_exposure
+from meshproof.analysis.mtu.encapsulation import judge_tunnels_closed
+from meshproof.analysis.underlay.nodes import judge_admin_access, judge_port_exposure
 
 
 @pytest.mark.may_need("node-shell")

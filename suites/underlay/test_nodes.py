@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.underlay.nodes import (
+from meshproof.analysis.underlay.nodes import (
     judge_allocatable_resources,
     judge_clocks,
     judge_cluster_ports,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.core.verdict import not_tested
-from analysis.underlay.nodes import judge_peering_lost
+from meshproof.analysis.underlay.nodes import judge_peering_lost
+from meshproof.model.verdict import not_tested
 
 
 @pytest.mark.disruptive

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.mtu.encapsulation import judge_tunnel_passes
+from meshproof.analysis.mtu.encapsulation import judge_tunnel_passes
 
 
 @pytest.mark.requirement("NET-UNDR-010")

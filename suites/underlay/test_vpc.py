@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.underlay.security_groups.rules import (
+from meshproof.analysis.underlay.security_groups.rules import (
     judge_admin_sources,
     judge_bgp_rules,
     judge_custom_rules,
@@ -13,8 +13,8 @@ from analysis.underlay.security_groups.rules import (
     judge_rule_exposure,
     judge_tunnel_rules,
 )
-from analysis.underlay.subnets import scope_to_nodes
-from analysis.underlay.vpc import (
+from meshproof.analysis.underlay.subnets import scope_to_nodes
+from meshproof.analysis.underlay.vpc import (
     judge_internet_routes,
     judge_peering_options,
     judge_peerings,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import yaml
 
-from analysis.core.verdict import worst_outcome
-from provision.environment.file import load_environment
+from meshproof.model.verdict import worst_outcome
+from meshproof.provision.environment.file import load_environment
 
 ROOT = Path(__file__).parents[2]
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis import facts
-from analysis.core.plan import DatabasePlan, Encapsulation
-from analysis.policy import model
-from analysis.policy.cluster_dns import dns_pods
-from analysis.routing.ip_pools import judge_tunnel_sources
+from meshproof.analysis.policy import model
+from meshproof.analysis.policy.cluster_dns import dns_pods
+from meshproof.analysis.routing.ip_pools import judge_tunnel_sources
+from meshproof.model import facts
+from meshproof.model.plan import DatabasePlan, Encapsulation
 from tests.cases import test_managed_clusters as managed
 from tests.cases.harness import judge
 from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, aws, violated

@@ -8,20 +8,20 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from analysis import facts
-from analysis.addressing.allocation import judge_node_count
-from analysis.core.catalogue import load_catalogue
-from analysis.core.fleet import Fleet, VantageKind
-from analysis.core.verdict import Outcome
-from analysis.facts import OversizeFailure, PortRole, ProbeOutcome, ProbeProtocol
-from kube.errors import ProbeError
-from probes.observers import native
-from probes.observers.inventory import observe_inventory
-from probes.observers.reachability.matrix import observe_reachability
-from probes.runtime.deploy import POD_TTL
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from provision.errors import ProvisionError
+from meshproof.analysis.addressing.allocation import judge_node_count
+from meshproof.kube.errors import ProbeError
+from meshproof.model import facts
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import OversizeFailure, PortRole, ProbeOutcome, ProbeProtocol
+from meshproof.model.fleet import Fleet, VantageKind
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers import native
+from meshproof.probes.observers.inventory import observe_inventory
+from meshproof.probes.observers.reachability.matrix import observe_reachability
+from meshproof.probes.runtime.deploy import POD_TTL
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.provision.errors import ProvisionError
 from tests.cases.harness import judge, plan_of
 from tests.unit.analysis.cilium_world import perfect_cilium
 from tests.unit.analysis.judges import ids_with_outcome, verdicts

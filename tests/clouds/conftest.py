@@ -12,13 +12,13 @@ import psutil
 import pytest
 import yaml
 
-from meshproof.cli import main
-from meshproof.commands import down, up  # noqa: F401 - imported before any fork, so that no child has to
-from provision.cloud import ec2
-from provision.environment.file import load_environment
-from provision.infrastructure.aws import resources
-from provision.pipeline import Pipeline
-from provision.progress import NoProgress
+from meshproof.cli.commands import down, up  # noqa: F401 - imported before any fork, so that no child has to
+from meshproof.cli.main import main
+from meshproof.provision.cloud import ec2
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.infrastructure.aws import resources
+from meshproof.provision.pipeline import Pipeline
+from meshproof.provision.progress import NoProgress
 from tests.clouds.arm_double import TENANT, ArmDouble
 from tests.clouds.double import AZ_HOME, BLACKHOLE_PROXY, ROOT
 from tests.clouds.ec2_double import Ec2Double
@@ -39,7 +39,7 @@ class Site:
         return Pipeline(load_environment(self.file), NoProgress())
 
     def use_full_sample(self):
-        self.file.write_text((ROOT / "environments" / f"provision-{self.double.kind}.yaml").read_text())
+        self.file.write_text((ROOT / "examples/environments" / f"provision-{self.double.kind}.yaml").read_text())
 
     def edit(self, *path, to):
         data = yaml.safe_load(self.file.read_text())
@@ -139,7 +139,7 @@ def warm_az(folder, environ):
 @pytest.fixture
 def no_quota_checks(monkeypatch):
     """Skip the read-only quota checks, which are half of all az calls."""
-    monkeypatch.setattr("provision.infrastructure.azure.stage.AzureInfrastructure.preflight", lambda _: None)
+    monkeypatch.setattr("meshproof.provision.infrastructure.azure.stage.AzureInfrastructure.preflight", lambda _: None)
 
 
 @pytest.fixture(params=["aws", "azure"])

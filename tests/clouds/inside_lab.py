@@ -12,15 +12,15 @@ from unittest.mock import patch
 import pytest
 import yaml
 
-from lab.database.certificates import database_access
-from lab.kubeadm import workloads
-from lab.kubeadm.nodes import ssh_host
-from lab.kubeadm.power import power_off, power_on
-from lab.runtime.namespace_exec import command_at
-from lab.runtime.paths import LabFolder
-from lab.topology import topology_from_spec
-from provision.environment.model import Environment
-from provision.environment.sections.provider import AttachSettings
+from meshproof.lab.database.certificates import database_access
+from meshproof.lab.kubeadm import workloads
+from meshproof.lab.kubeadm.nodes import ssh_host
+from meshproof.lab.kubeadm.power import power_off, power_on
+from meshproof.lab.runtime.namespace_exec import command_at
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.topology import topology_from_spec
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.provider import AttachSettings
 from tests.clouds.double import ROOT
 from tests.clouds.ec2_double import ACCOUNT, Ec2Double, tags
 
@@ -30,10 +30,10 @@ NODES = {node.name: node for node in LAB.nodes}
 
 STOP_REGION_AND_CRASH = """
 import os, pathlib, sys
-from analysis.core.fleet import OutageMode
-from provision.outages import OutageRequest
-from provision.progress import NoProgress
-from provision.provider import allow_disruption, provider_for, resolve_environment
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.outages import OutageRequest
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import allow_disruption, provider_for, resolve_environment
 environment = resolve_environment(sys.argv[1])
 provider = provider_for(environment)
 fleet = allow_disruption(provider.up(environment, folder=pathlib.Path(), progress=NoProgress()), environment.name)

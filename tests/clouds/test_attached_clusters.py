@@ -14,15 +14,15 @@ import pytest
 import yaml
 from tenacity import Retrying, retry_if_not_result, stop_after_delay, wait_fixed
 
-from analysis.core.fleet import OutageMode
-from lab.kubeadm import rootfs
-from meshproof.cli import main
-from provision.environment.file import load_environment
-from provision.lab_options import KUBEADM
-from provision.outages import OutageError, OutageRequest
-from provision.outages.replicas import deployment_scaled_to_zero
-from provision.progress import NoProgress
-from provision.provider import allow_disruption, provider_for
+from meshproof.cli.main import main
+from meshproof.lab.kubeadm import rootfs
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.lab_options import KUBEADM
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages.replicas import deployment_scaled_to_zero
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import allow_disruption, provider_for
 from tests.shared_lab import LabSpec
 from tests.unit.provision.addon_recorder import KINDS, ROOT, Recorder, sample
 
@@ -33,11 +33,11 @@ RUNNER = """
 import os, signal, sys
 from datetime import timedelta
 from pathlib import Path
-from analysis.core.fleet import OutageMode
-from provision.environment.file import load_environment
-from provision.outages import OutageRequest
-from provision.provider import allow_disruption, provider_for
-from provision.progress import NoProgress
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.outages import OutageRequest
+from meshproof.provision.provider import allow_disruption, provider_for
+from meshproof.provision.progress import NoProgress
 
 file, mode, region = Path(sys.argv[1]), OutageMode(sys.argv[2]), sys.argv[3]
 environment = load_environment(file)

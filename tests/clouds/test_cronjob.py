@@ -1,4 +1,4 @@
-"""deploy/cronjob.yaml on real kubeadm clusters, set up as docs/guides/cronjob.md describes."""
+"""examples/deploy/cronjob.yaml on real kubeadm clusters, set up as docs/guides/cronjob.md describes."""
 
 import io
 import json
@@ -12,14 +12,14 @@ import pytest
 import yaml
 from hatchling.builders.wheel import WheelBuilder
 
-from lab.access import LabAccess, environment
-from lab.cluster.manifests import STORAGE_CLASS
-from lab.faults.control import wait_for
-from lab.kubeadm import images, rootfs
-from lab.topology import kubeadm
-from meshproof import ROOT
-from meshproof.cli import main
-from reporting.loader import load_run
+from meshproof.cli.main import main
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.cluster.manifests import STORAGE_CLASS
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.kubeadm import images, rootfs
+from meshproof.lab.topology import kubeadm
+from meshproof.reporting.loader import load_run
+from tests.paths import ROOT
 from tests.shared_lab import LabSpec
 
 pytestmark = pytest.mark.timeout(900)
@@ -93,7 +93,7 @@ class Site:
         (self.folder / "kubeconfig").write_text(yaml.safe_dump(remote))
         run("ssh-keygen", "-t", "ed25519", "-N", "", "-f", key := self.folder / "signing-key")
         (self.folder / "signers").write_text(f"nightly {key.with_suffix('.pub').read_text()}")
-        self.kubectl("apply --warnings-as-errors -f deploy/cronjob.yaml")
+        self.kubectl("apply --warnings-as-errors -f examples/deploy/cronjob.yaml")
         for line in (
             f"configmap environment --from-file={file}",
             f"secret generic credentials --from-file={self.folder}/kubeconfig --from-file={key}",

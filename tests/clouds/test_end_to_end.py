@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from lab.state import find_lab
-from provision.outages.journaled import interrupt_on_termination
+from meshproof.lab.state import find_lab
+from meshproof.provision.outages.journaled import interrupt_on_termination
 from tests.clouds.double import ROOT
 
 LAB_COMMAND = (sys.executable, "-m", "meshproof", "lab")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from provision.errors import ProvisionError
-from provision.progress import NoProgress
-from provision.provider import provider_for
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import provider_for
 from tests.clouds.double import LOST, ApiFault
 
 CREATES = (

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from provision.cloud.ec2 import client
+from meshproof.provision.cloud.ec2 import client
 from tests.clouds.ec2_double import REGIONS
 
 pytestmark = pytest.mark.usefixtures("no_quota_checks")

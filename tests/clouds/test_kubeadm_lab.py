@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from lab import state
-from lab.access import LabAccess, environment
-from lab.faults.control import wait_for
-from lab.kubeadm import images, power
-from lab.outages import run_script
-from lab.runtime.paths import LabFolder
+from meshproof.lab import state
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.kubeadm import images, power
+from meshproof.lab.outages import run_script
+from meshproof.lab.runtime.paths import LabFolder
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -21,19 +21,19 @@ CONTROL_PLANE, WORKER = "us-east-1/node-1", "us-east-1/node-2"
 PREAMBLE = f"""
 import pathlib, sys
 sys.path.insert(0, {str(PROJECT)!r})
-from lab.runtime import paths
-from lab import topology
-from provision.progress import NoProgress
+from meshproof.lab.runtime import paths
+from meshproof.lab import topology
+from meshproof.provision.progress import NoProgress
 folder, lab = paths.LabFolder(pathlib.Path(sys.argv[1])), topology.kubeadm("bare", regions=2)
 """
 LAUNCH = """
-from lab.launcher import Stage, InstallStage, await_stage, launch
+from meshproof.lab.launcher import Stage, InstallStage, await_stage, launch
 await_stage(launch(lab, folder, progress=NoProgress(), until=InstallStage.NODES), Stage.READY, progress=NoProgress())
 input("ready\\n")
 """
 BOOTSTRAP = """
-from provision.bootstrap.cluster import ClusterSpec, bootstrap
-from lab.kubeadm.nodes import ssh_host
+from meshproof.provision.bootstrap.cluster import ClusterSpec, bootstrap
+from meshproof.lab.kubeadm.nodes import ssh_host
 region = lab.regions[0]
 hosts = tuple(ssh_host(folder, node) for node in region.nodes)
 bootstrap([ClusterSpec(sys.argv[2], hosts, region.plan.pod_cidr, region.plan.service_cidr)], folder.path, NoProgress())

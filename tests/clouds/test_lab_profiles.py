@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from analysis.parsers.bird import parse_protocols, parse_routes
-from lab.faults.control import LabControl
-from lab.faults.steps.calico.bird import birdcl
-from lab.faults.steps.node import node_location
-from lab.topology import TOPOLOGIES, aws_calico
-from provision.lab_options import AWS_CALICO
+from meshproof.analysis.parsers.bird import parse_protocols, parse_routes
+from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.steps.calico.bird import birdcl
+from meshproof.lab.faults.steps.node import node_location
+from meshproof.lab.topology import TOPOLOGIES, aws_calico
+from meshproof.provision.lab_options import AWS_CALICO
 from tests.cases.real_calico.captured_mesh import capture
 from tests.shared_lab import LabSpec
 

@@ -7,9 +7,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from lab.topology import TOPOLOGIES
-from provision.cloud.clients import query_cloud
+from meshproof.lab.topology import TOPOLOGIES
+from meshproof.model.verdict import Outcome
+from meshproof.provision.cloud.clients import query_cloud
 from tests.clouds.double import AZ_HOME
 from tests.unit.analysis.underlay.cloud_world import verdicts, world_of
 

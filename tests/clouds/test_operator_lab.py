@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from lab.faults.control import LabControl, wait_for
-from lab.faults.model import Patch, RunCommand
-from lab.kubeadm.operator import CLIENT_TLS, NODE_TLS
-from lab.topology import OPERATOR, OPERATOR_NAMESPACE
-from provision.lab_options import KUBEADM_OPERATOR
+from meshproof.lab.faults.control import LabControl, wait_for
+from meshproof.lab.faults.model import Patch, RunCommand
+from meshproof.lab.kubeadm.operator import CLIENT_TLS, NODE_TLS
+from meshproof.lab.topology import OPERATOR, OPERATOR_NAMESPACE
+from meshproof.provision.lab_options import KUBEADM_OPERATOR
 from tests.shared_lab import LabSpec
 
 pytestmark = pytest.mark.timeout(600)

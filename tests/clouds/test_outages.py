@@ -5,10 +5,10 @@ from functools import partial
 
 import pytest
 
-from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
-from provision.outages import OutageError, OutageRequest
-from provision.provider import allow_disruption
-from provision.providers.attach import AttachProvider, cloud_account
+from meshproof.model.fleet import ClusterHandle, Fleet, OutageMode
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.provider import allow_disruption
+from meshproof.provision.providers.attach import AttachProvider, cloud_account
 from tests.clouds.double import ApiFault
 
 POWER, ISOLATION = OutageMode.POWER, OutageMode.ISOLATION

@@ -11,18 +11,18 @@ from subprocess import PIPE
 import pytest
 from kubernetes import client
 
-from lab.access import LabAccess, environment
-from lab.faults import CATALOGUES
-from lab.faults.control import LabControl
-from lab.faults.model import PlantedFault
-from meshproof import ROOT
-from provision.environment.file import load_environment
-from provision.outages.journal import journal_of
-from provision.progress import NoProgress
-from provision.provider import provider_for
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.faults import CATALOGUES
+from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.model import PlantedFault
+from meshproof.lab.tools.prove import TrialLab
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.outages.journal import journal_of
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import provider_for
 from tests.lab.outages import leftovers
 from tests.lab.polling import eventually
-from tools.prove import TrialLab
+from tests.paths import ROOT
 
 
 @pytest.fixture(scope="session")

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from meshproof.cli import main
-from provision.environment.file import load_environment
+from meshproof.cli.main import main
+from meshproof.provision.environment.file import load_environment
 
 
 def init(lab, path, *options):

@@ -4,8 +4,8 @@ import subprocess
 
 from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
-from lab.access import LabAccess, environment
-from lab.topology import aws_calico
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.topology import aws_calico
 
 LOST, OTHER = "us-east-1", "us-east-2"
 LIST_LEFTOVERS = """

@@ -13,29 +13,29 @@ from pathlib import Path
 import pytest
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
-from lab import state
-from lab.faults.control import LabControl
-from lab.kubeadm.settings import InstallStage
-from lab.launcher import await_stage, launch
-from lab.runtime.paths import LabFolder
-from lab.runtime.stages import Stage
-from lab.topology import aws_calico
-from provision.process import Process
-from provision.progress import NoProgress
-from provision.provider import provider_for
-from provision.providers.lab import lab_environment
+from meshproof.lab import state
+from meshproof.lab.faults.control import LabControl
+from meshproof.lab.kubeadm.settings import InstallStage
+from meshproof.lab.launcher import await_stage, launch
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.stages import Stage
+from meshproof.lab.topology import aws_calico
+from meshproof.provision.process import Process
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import provider_for
+from meshproof.provision.providers.lab import lab_environment
 from tests.lab.polling import eventually
 
 pytestmark = pytest.mark.usefixtures("no_shared_lab")
 
 LAUNCH_AND_WAIT = """
 import signal, sys
-from lab import state
-from lab.kubeadm.settings import InstallStage
-from lab.launcher import await_stage, launch
-from lab.runtime.stages import Stage
-from lab.topology import aws_calico
-from provision.progress import NoProgress
+from meshproof.lab import state
+from meshproof.lab.kubeadm.settings import InstallStage
+from meshproof.lab.launcher import await_stage, launch
+from meshproof.lab.runtime.stages import Stage
+from meshproof.lab.topology import aws_calico
+from meshproof.provision.progress import NoProgress
 
 topology = aws_calico(sys.argv[1], regions=2, nodes=2)
 lab = launch(topology, state.claim(topology.name), progress=NoProgress(), until=InstallStage.NODES)
@@ -136,7 +136,7 @@ def test_four_labs_run_concurrently():
 def test_daemon_crash_fails_lab(home):
     def find_agents():
         for process in state.children_of(lab.container):
-            if b"lab.kubeadm.agents" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
+            if b"meshproof.lab.kubeadm.agents" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
                 return process.pid
         return None
 
@@ -167,7 +167,7 @@ def test_up_detaches_and_down_cleans_up(home, meshproof):
 
 
 def test_ephemeral_lab_leaves_only_logs(tmp_path, monkeypatch):
-    monkeypatch.setattr("provision.providers.lab.launch", partial(launch, until=InstallStage.NODES))
+    monkeypatch.setattr("meshproof.provision.providers.lab.launch", partial(launch, until=InstallStage.NODES))
     environment = lab_environment("aws-calico", regions=2)
     provider = provider_for(environment)
 

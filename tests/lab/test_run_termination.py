@@ -11,20 +11,20 @@ from pathlib import Path
 import pytest
 from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
-from provision.providers.lab import lab_environment
+from meshproof.provision.providers.lab import lab_environment
 
 PROJECT = Path(__file__).parents[2]
 BARE_NODES = """
 import functools, threading
 from unittest.mock import patch
-from lab.kubeadm.settings import InstallStage
-from lab.launcher import launch
+from meshproof.lab.kubeadm.settings import InstallStage
+from meshproof.lab.launcher import launch
 
-patch("provision.providers.lab.launch", functools.partial(launch, until=InstallStage.NODES)).start()
-patch("gathering.live.LiveSource._deploy_probes").start()
-patch("probes.runtime.identity.identify_clusters", return_value=()).start()
-patch("gathering.live.LiveSource.observe", lambda *_: cancelled.wait()).start()
-patch("gathering.live.LiveSource.cancel", lambda _: cancelled.set()).start()
+patch("meshproof.provision.providers.lab.launch", functools.partial(launch, until=InstallStage.NODES)).start()
+patch("meshproof.gathering.live.LiveSource._deploy_probes").start()
+patch("meshproof.probes.runtime.identity.identify_clusters", return_value=()).start()
+patch("meshproof.gathering.live.LiveSource.observe", lambda *_: cancelled.wait()).start()
+patch("meshproof.gathering.live.LiveSource.cancel", lambda _: cancelled.set()).start()
 cancelled = threading.Event()
 """
 """The run skips what needs Kubernetes, and waits for its first facts until it is stopped."""

@@ -7,7 +7,7 @@ from textwrap import dedent
 
 import pytest
 
-from lab.runtime.host import search_path
+from meshproof.lab.runtime.host import search_path
 from tests.shared_lab import skip_without_lab
 
 UNSHARE = (
@@ -16,8 +16,8 @@ UNSHARE = (
 )
 PREAMBLE = """
 import os, socket, subprocess
-from lab.runtime import kernel, netns
-from lab.runtime.supervisor import mount_private_trees
+from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.runtime.supervisor import mount_private_trees
 mount_private_trees()
 """
 

@@ -4,8 +4,8 @@
 def test_unreachable_address_is_not_blamed_on_the_server(contained):
     output = contained("""
         import time
-        from probes.database.interface import SessionError
-        from probes.database.session import open_connection
+        from meshproof.probes.database.interface import SessionError
+        from meshproof.probes.database.session import open_connection
 
         setup = '''link add near type veth peer name far
             link set lo up

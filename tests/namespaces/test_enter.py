@@ -4,7 +4,7 @@ import json
 
 SCRIPT = """
     import json
-    from probes.agent.run import run
+    from meshproof.probes.agent.run import run
 
     subprocess.run("mount -t proc proc /proc", shell=True, check=True)
     pod = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; exec cat"], stdin=-1, stdout=-1)

@@ -4,8 +4,8 @@ import json
 
 BUILD = """
 import json
-from lab.network import fabric
-from lab import topology
+from meshproof.lab.network import fabric
+from meshproof.lab import topology
 lab = topology.aws_calico("built", regions=8, nodes=2)
 fabric.build(lab)
 def show(name, what):

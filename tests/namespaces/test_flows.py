@@ -6,8 +6,8 @@ import pytest
 
 SETUP = """
 import json
-from probes.agent.flows import flow_loss
-from probes.agent.listeners import Listeners
+from meshproof.probes.agent.flows import flow_loss
+from meshproof.probes.agent.listeners import Listeners
 
 for name in "ab":
     netns.create(name)

@@ -64,7 +64,7 @@ def test_error_names_failed_command(contained):
 
 @pytest.mark.parametrize("name", ["", "..", "a/b"])
 def test_rejects_invalid_name(name):
-    from lab.runtime import netns
+    from meshproof.lab.runtime import netns
 
     with pytest.raises(ValueError, match="invalid network namespace name"):
         netns.path(name)

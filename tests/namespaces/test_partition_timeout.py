@@ -4,10 +4,10 @@
 def test_rules_expire_without_deletion(contained):
     output = contained("""
         from datetime import timedelta
-        from analysis.core.fleet import OutageMode
-        from lab.topology import aws_calico
-        from provision.outages import OutageRequest
-        from provision.outages.partition import ruleset
+        from meshproof.model.fleet import OutageMode
+        from meshproof.lab.topology import aws_calico
+        from meshproof.provision.outages import OutageRequest
+        from meshproof.provision.outages.partition import ruleset
 
         request = OutageRequest(OutageMode.ISOLATION, ("us-east-1",), timedelta(seconds=3))
         subprocess.run("ip link set lo up && ip address add 10.1.1.10 dev lo", shell=True, check=True)

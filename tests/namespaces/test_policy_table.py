@@ -4,8 +4,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
-from lab.policy.table import policy_table
+from meshproof.lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
+from meshproof.lab.policy.table import policy_table
 
 SETUP = """
 from contextlib import closing

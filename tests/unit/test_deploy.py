@@ -1,29 +1,32 @@
-"""Static checks of deploy/. tests/lab/calico/test_ci_templates.py and tests/clouds/test_cronjob.py run them."""
+"""Static checks of examples/deploy/.
+
+tests/lab/calico/test_ci_templates.py and tests/clouds/test_cronjob.py run them.
+"""
 
 import subprocess
 import tomllib
 
 import yaml
 
-from meshproof import ROOT
-from meshproof.cli import main
-from reporting.metrics import HELP
+from meshproof.cli.main import main
+from meshproof.reporting.metrics import HELP
 from tests.conda import path_with
+from tests.paths import ROOT
 
 
 def test_workflow_passes_actionlint():
     path = path_with("actionlint", "1.7.12")
-    subprocess.run(["actionlint", ROOT / "deploy/github-actions.yaml"], env={"PATH": path}, check=True)
+    subprocess.run(["actionlint", ROOT / "examples/deploy/github-actions.yaml"], env={"PATH": path}, check=True)
 
 
 def test_build_context_has_every_source_of_the_wheel():
     wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
-    patterns = (ROOT / "deploy/Dockerfile.dockerignore").read_text().splitlines()
+    patterns = (ROOT / "examples/deploy/Dockerfile.dockerignore").read_text().splitlines()
     assert {f"!{name}" for name in (*wheel["packages"], *wheel["force-include"])} <= set(patterns)
 
 
 def test_runner_gets_only_the_roles_of_the_verifier(capsys):
-    command = ["rbac", str(ROOT / "environments/minimal.yaml"), "--disruption", "--serviceaccount"]
+    command = ["rbac", str(ROOT / "examples/environments/minimal.yaml"), "--disruption", "--serviceaccount"]
     assert main([*command, "meshproof-nightly:runner"]) == 0
     objects = yaml.safe_load_all(capsys.readouterr().out)
     bound = {tuple(subject["name"] for subject in each.get("subjects", ())) for each in objects}

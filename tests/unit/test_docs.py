@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.verdict import Outcome
-from analysis.facts import Inventory, Node
-from lab.topology import aws_calico
+from meshproof.lab.topology import aws_calico
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import Inventory, Node
+from meshproof.model.verdict import Outcome
 
 ROOT = Path(__file__).resolve().parents[2]
 OUTSIDE_THE_MANUAL = [ROOT / "README.md", ROOT / "CONTRIBUTING.md"]
@@ -59,7 +59,7 @@ def test_contributing_example(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -
     text = (ROOT / "CONTRIBUTING.md").read_text()
     entry, *modules = re.findall(r"^```(?:yaml|python)\n(.*?)^```", text, re.M | re.S)
     example = SimpleNamespace()
-    monkeypatch.setitem(sys.modules, "analysis.addressing.hostnames", example)
+    monkeypatch.setitem(sys.modules, "meshproof.analysis.addressing.hostnames", example)
     for module in modules:
         exec(module, vars(example))
     suites = shutil.copytree(ROOT / "suites", tmp_path / "suites", ignore=shutil.ignore_patterns("*.py*"))

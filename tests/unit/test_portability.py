@@ -10,26 +10,14 @@ from pathlib import Path
 
 import psutil
 
-from analysis.core.fleet import VantageKind, VantagePoint
-from analysis.facts import Instance, PortRole, ProbeOutcome
-from probes.observers.underlay.nodes import _probe_from_vantage
-from provision.process import Process
+from meshproof.model.facts import Instance, PortRole, ProbeOutcome
+from meshproof.model.fleet import VantageKind, VantagePoint
+from meshproof.probes.observers.underlay.nodes import _probe_from_vantage
+from meshproof.provision.process import Process
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = (
-    "analysis",
-    "kube",
-    "storage",
-    "probes",
-    "provision",
-    "gathering",
-    "scenarios",
-    "reporting",
-    "fixtures",
-    "meshproof",
-    "suites",
-)
-LINUX_CODE = ("probes/agent/", "provision/incluster/", "provision/providers/lab.py", "meshproof/commands/lab.py")
+PACKAGES = ("meshproof", "fixtures", "probes", "provision", "suites")
+LINUX_CODE = ("probes/agent/", "provision/incluster/", "provision/providers/lab.py", "meshproof/cli/commands/lab.py")
 SOURCES = [
     name
     for package in PACKAGES
@@ -53,7 +41,7 @@ ALLOWED = {
     ("probes/observers/reachability/idle.py", '"/proc'),  # read on the node
     ("probes/observers/underlay/nodes.py", '"/proc'),  # read on the node
 }
-NOT_IMPORTABLE = ("lab", "probes.agent", "asyncssh", "grpclib", "patroni", "rattler", "pyroute2")
+NOT_IMPORTABLE = ("meshproof.lab", "meshproof.probes.agent", "asyncssh", "grpclib", "patroni", "rattler", "pyroute2")
 
 
 def test_runner_code_names_no_linux_only_interface():
@@ -80,7 +68,7 @@ def test_the_runner_probes_ports_without_starting_the_agent(monkeypatch):
 
 
 def test_process_identity_is_the_same_in_another_process_and_after_a_clock_step(monkeypatch):
-    script = f"from provision.process import Process; print(Process.of({os.getpid()}).birth)"
+    script = f"from meshproof.provision.process import Process; print(Process.of({os.getpid()}).birth)"
     birth = subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True).strip()
     stepped = psutil.boot_time() + 3600
     monkeypatch.setattr(psutil._psplatform, "boot_time", lambda: stepped)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.calico.policy.objects import (
+from meshproof.lab.calico.policy.objects import (
     FelixEntityRule,
     FelixNetworkSet,
     FelixPolicy,
@@ -15,7 +15,7 @@ from lab.calico.policy.objects import (
     PortSpec,
     RuleAction,
 )
-from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
+from meshproof.lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
 
 _ACTIONS = {
     RuleAction.ALLOW: FilterAction.ACCEPT,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Network
 
-from lab.calico.policy.compiler import Selectable
-from lab.calico.policy.objects import (
+from meshproof.lab.calico.policy.compiler import Selectable
+from meshproof.lab.calico.policy.objects import (
     ACCOUNT_LABEL,
     ACCOUNT_PREFIX,
     NAME_LABEL,
@@ -14,7 +14,7 @@ from lab.calico.policy.objects import (
     NAMESPACE_PREFIX,
     ORCHESTRATOR_LABEL,
 )
-from lab.kube.objects import KubeObject
+from meshproof.lab.kube.objects import KubeObject
 
 Labels = Mapping[str, str]
 _FINISHED = ("Succeeded", "Failed")

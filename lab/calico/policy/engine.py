@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address
 
-from lab.calico.cni import device_name
-from lab.calico.control_plane import CALICO_NODE, NAMESPACE
-from lab.calico.policy.compiler import PolicyCompiler, Selectable, WorkloadEndpoint, selectable_set
-from lab.calico.policy.endpoints import inherited_labels, is_endpoint, pod_endpoints, policy_fields
-from lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
-from lab.calico.policy.objects import (
+from meshproof.lab.calico.cni import device_name
+from meshproof.lab.calico.control_plane import CALICO_NODE, NAMESPACE
+from meshproof.lab.calico.policy.compiler import PolicyCompiler, Selectable, WorkloadEndpoint, selectable_set
+from meshproof.lab.calico.policy.endpoints import inherited_labels, is_endpoint, pod_endpoints, policy_fields
+from meshproof.lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
+from meshproof.lab.calico.policy.objects import (
     GLOBAL_POLICIES,
     GLOBAL_SETS,
     NAMESPACE_LABEL,
@@ -31,9 +31,9 @@ from lab.calico.policy.objects import (
     read_policy,
     read_tier,
 )
-from lab.calico.policy.remote import RemoteEndpointCache
-from lab.calico.resources import FELIX_CONFIGURATIONS, read_all
-from lab.kube.client import (
+from meshproof.lab.calico.policy.remote import RemoteEndpointCache
+from meshproof.lab.calico.resources import FELIX_CONFIGURATIONS, read_all
+from meshproof.lab.kube.client import (
     NAMESPACES,
     PODS,
     SERVICE_ACCOUNTS,
@@ -44,10 +44,10 @@ from lab.kube.client import (
     Reflector,
     synced,
 )
-from lab.policy.rules import FilterAction, PodRules
-from lab.policy.table import policy_table
-from lab.runtime import kernel
-from lab.topology import LabRegion
+from meshproof.lab.policy.rules import FilterAction, PodRules
+from meshproof.lab.policy.table import policy_table
+from meshproof.lab.runtime import kernel
+from meshproof.lab.topology import LabRegion
 
 log = logging.getLogger(__name__)
 

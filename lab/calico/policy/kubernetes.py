@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from lab.calico.policy.objects import (
+from meshproof.lab.calico.policy.objects import (
     DEFAULT_TIER,
     NAMESPACE_LABEL,
     NAMESPACE_PREFIX,
@@ -23,9 +23,9 @@ from lab.calico.policy.objects import (
     parse_nets,
     protocol_name,
 )
-from lab.calico.resources import wrap_parse_errors
-from lab.calico.selector import Predicate
-from lab.kube.objects import KubeObject, Resource
+from meshproof.lab.calico.resources import wrap_parse_errors
+from meshproof.lab.calico.selector import Predicate
+from meshproof.lab.kube.objects import KubeObject, Resource
 
 NETWORK_POLICIES = Resource("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy")
 _ORDER = 1000.0

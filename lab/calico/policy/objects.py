@@ -12,9 +12,9 @@ from enum import Enum
 from ipaddress import IPv4Network, ip_network
 from typing import Any
 
-from lab.calico.resources import GROUP, wrap_parse_errors
-from lab.calico.selector import Labels, Predicate, parse_selector
-from lab.kube.objects import KubeObject, Resource
+from meshproof.lab.calico.resources import GROUP, wrap_parse_errors
+from meshproof.lab.calico.selector import Labels, Predicate, parse_selector
+from meshproof.lab.kube.objects import KubeObject, Resource
 
 NAMESPACE_LABEL = "projectcalico.org/namespace"
 ACCOUNT_LABEL = "projectcalico.org/serviceaccount"

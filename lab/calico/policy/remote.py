@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
-from lab.calico.policy.compiler import Selectable
-from lab.calico.policy.endpoints import pod_endpoints, policy_fields
-from lab.kube.client import NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, ChangeKind
-from lab.kube.objects import KubeObject, Resource
+from meshproof.lab.calico.policy.compiler import Selectable
+from meshproof.lab.calico.policy.endpoints import pod_endpoints, policy_fields
+from meshproof.lab.kube.client import NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, ChangeKind
+from meshproof.lab.kube.objects import KubeObject, Resource
 
 
 def _labels(obj: KubeObject) -> object:

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
-from analysis.formation.members import database_of
-from lab.calico.policy.objects import DEFAULT_TIER, builtin_tiers
-from lab.calico.resources import cluster_object
-from lab.kube.objects import KubeObject
-from lab.topology import DCS_ROLE, LabRegion, LabTopology
-from provision.lab_options import PolicyPeers
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.calico.policy.objects import DEFAULT_TIER, builtin_tiers
+from meshproof.lab.calico.resources import cluster_object
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import DCS_ROLE, LabRegion, LabTopology
+from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
+from meshproof.provision.lab_options import PolicyPeers
 
 NAME = "crdb-geography-isolation"
 _ORDER = 100

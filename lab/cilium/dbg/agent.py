@@ -5,8 +5,8 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 from typing import Protocol
 
-from lab.cilium.remote import KvstoreAccess
-from lab.cilium.state import AgentState, NodeHealth
+from meshproof.lab.cilium.remote import KvstoreAccess
+from meshproof.lab.cilium.state import AgentState, NodeHealth
 
 
 class AgentApi(Protocol):

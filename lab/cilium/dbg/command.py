@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from lab.cilium.api import CliReply, CliRequest, error_reply
-from lab.cilium.dbg import output
-from lab.cilium.dbg.agent import AgentApi
-from lab.cilium.dbg.commandline import parse
-from lab.cilium.dbg.kvstore import run_kvstore
-from lab.cilium.dbg.troubleshoot import troubleshoot
-from lab.cilium.state import AgentState
-from lab.runtime.kernel import KernelError
+from meshproof.lab.cilium.api import CliReply, CliRequest, error_reply
+from meshproof.lab.cilium.dbg import output
+from meshproof.lab.cilium.dbg.agent import AgentApi
+from meshproof.lab.cilium.dbg.commandline import parse
+from meshproof.lab.cilium.dbg.kvstore import run_kvstore
+from meshproof.lab.cilium.dbg.troubleshoot import troubleshoot
+from meshproof.lab.cilium.state import AgentState
+from meshproof.lab.runtime.kernel import KernelError
 
 _RENDERERS: Mapping[str, Callable[[AgentState], str]] = {
     "status": output.status,

@@ -7,13 +7,13 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 
-from lab.cilium.api import CliReply, error_reply
-from lab.cilium.connection import EtcdError, EtcdTarget, TlsCredentials
-from lab.cilium.dbg.agent import AgentApi
-from lab.cilium.dbg.commandline import CommandLine
-from lab.cilium.dbg.output import to_json
-from lab.cilium.etcd import EtcdClient
-from lab.cilium.settings import EtcdSettings, SettingsError, read_settings, split_endpoint
+from meshproof.lab.cilium.api import CliReply, error_reply
+from meshproof.lab.cilium.connection import EtcdError, EtcdTarget, TlsCredentials
+from meshproof.lab.cilium.dbg.agent import AgentApi
+from meshproof.lab.cilium.dbg.commandline import CommandLine
+from meshproof.lab.cilium.dbg.output import to_json
+from meshproof.lab.cilium.etcd import EtcdClient
+from meshproof.lab.cilium.settings import EtcdSettings, SettingsError, read_settings, split_endpoint
 
 
 class FileReadError(Exception):

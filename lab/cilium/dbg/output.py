@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from typing import Any
 
-from lab.cilium.state import AgentState, NodeHealth, RemoteState
+from meshproof.lab.cilium.state import AgentState, NodeHealth, RemoteState
 
 _POLICY_ENABLED = {(False, False): "none", (True, False): "ingress", (False, True): "egress", (True, True): "both"}
 

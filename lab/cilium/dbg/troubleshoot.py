@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
-from lab.cilium import keys
-from lab.cilium.api import CliReply
-from lab.cilium.connection import BadCertificateError, EtcdError
-from lab.cilium.dbg.agent import AgentApi
-from lab.cilium.etcd import EtcdClient
-from lab.cilium.settings import FOLDER
+from meshproof.lab.cilium import keys
+from meshproof.lab.cilium.api import CliReply
+from meshproof.lab.cilium.connection import BadCertificateError, EtcdError
+from meshproof.lab.cilium.dbg.agent import AgentApi
+from meshproof.lab.cilium.etcd import EtcdClient
+from meshproof.lab.cilium.settings import FOLDER
 
 
 async def troubleshoot(agent: AgentApi) -> CliReply:

@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cilium.policy.ipcache import NamedPorts, PolicyIpcache
-from lab.cilium.policy.model import AgentRule, CidrPeer, EntityPeer, PolicySpec, PortProtocol, RuleDirection
-from lab.cilium.policy.selectors import EndpointSelector
-from lab.cilium.state import RESERVED_LABELS, WORLD, Labels
-from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
+from meshproof.lab.cilium.policy.ipcache import NamedPorts, PolicyIpcache
+from meshproof.lab.cilium.policy.model import AgentRule, CidrPeer, EntityPeer, PolicySpec, PortProtocol, RuleDirection
+from meshproof.lab.cilium.policy.selectors import EndpointSelector
+from meshproof.lab.cilium.state import RESERVED_LABELS, WORLD, Labels
+from meshproof.lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
 
 _WORLD = frozenset({"world", "world-ipv4"})
 

@@ -13,20 +13,20 @@ from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from lab.cilium.cni import device_name
-from lab.cilium.etcd import Backoff
-from lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementMode, EnforcementSettings, translate
-from lab.cilium.policy.ipcache import build_policy_ipcache, named_ports
-from lab.cilium.policy.kubernetes import read_network_policy
-from lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, PolicySpec
-from lab.cilium.policy.parser import read_policy
-from lab.cilium.remote import RemoteClusterSync
-from lab.cilium.state import EndpointEntry, Labels, NodeEntry
-from lab.cilium.watch import CiliumWatch
-from lab.kube.client import KubeObject
-from lab.policy.rules import PodRules
-from lab.policy.table import policy_table
-from lab.runtime import kernel
+from meshproof.lab.cilium.cni import device_name
+from meshproof.lab.cilium.etcd import Backoff
+from meshproof.lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementMode, EnforcementSettings, translate
+from meshproof.lab.cilium.policy.ipcache import build_policy_ipcache, named_ports
+from meshproof.lab.cilium.policy.kubernetes import read_network_policy
+from meshproof.lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, PolicySpec
+from meshproof.lab.cilium.policy.parser import read_policy
+from meshproof.lab.cilium.remote import RemoteClusterSync
+from meshproof.lab.cilium.state import EndpointEntry, Labels, NodeEntry
+from meshproof.lab.cilium.watch import CiliumWatch
+from meshproof.lab.kube.client import KubeObject
+from meshproof.lab.policy.rules import PodRules
+from meshproof.lab.policy.table import policy_table
+from meshproof.lab.runtime import kernel
 
 log = logging.getLogger(__name__)
 

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cilium import keys
-from lab.cilium.policy.selectors import CLUSTER_KEY, RESERVED, EndpointSelector, has_value
-from lab.cilium.remote import RemoteClusterSync
-from lab.cilium.state import HOST, REMOTE_NODE, RESERVED_LABELS, Labels, NodeEntry, NodeSource
-from lab.cilium.watch import CiliumWatch
-from lab.kube.client import KubeObject
+from meshproof.lab.cilium import keys
+from meshproof.lab.cilium.policy.selectors import CLUSTER_KEY, RESERVED, EndpointSelector, has_value
+from meshproof.lab.cilium.remote import RemoteClusterSync
+from meshproof.lab.cilium.state import HOST, REMOTE_NODE, RESERVED_LABELS, Labels, NodeEntry, NodeSource
+from meshproof.lab.cilium.watch import CiliumWatch
+from meshproof.lab.kube.client import KubeObject
 
 _KUBE_API_SERVER = f"{RESERVED}:kube-apiserver"
 _NODE_LABELS = frozenset({f"{RESERVED}:host", f"{RESERVED}:remote-node"})

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from ipaddress import IPv4Network
 from typing import Any
 
-from lab.cilium.policy.model import (
+from meshproof.lab.cilium.policy.model import (
     AgentRule,
     CidrPeer,
     InvalidPolicyError,
@@ -16,8 +16,8 @@ from lab.cilium.policy.model import (
     RuleDirection,
     RulePeer,
 )
-from lab.cilium.policy.parser import with_default_cluster
-from lab.cilium.policy.selectors import (
+from meshproof.lab.cilium.policy.parser import with_default_cluster
+from meshproof.lab.cilium.policy.selectors import (
     K8S,
     NAMESPACE_KEY,
     NAMESPACE_LABELS,

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Network
 
-from lab.cilium.policy.selectors import EndpointSelector
+from meshproof.lab.cilium.policy.selectors import EndpointSelector
 
 
 class InvalidPolicyError(ValueError):

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 from typing import Any
 
-from lab.cilium.policy.model import (
+from meshproof.lab.cilium.policy.model import (
     AgentRule,
     CidrPeer,
     EntityPeer,
@@ -17,7 +17,7 @@ from lab.cilium.policy.model import (
     RuleDirection,
     RulePeer,
 )
-from lab.cilium.policy.selectors import (
+from meshproof.lab.cilium.policy.selectors import (
     CLUSTER_KEY,
     NAMESPACE_KEY,
     NAMESPACE_LABELS,

@@ -8,7 +8,7 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any
 
-from lab.cilium.state import Labels
+from meshproof.lab.cilium.state import Labels
 
 ANY, K8S, RESERVED = "any", "k8s", "reserved"
 """Label sources."""

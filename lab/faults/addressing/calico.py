@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 
-from analysis.core.layer import Layer
-from lab.calico.resources import block_affinity, cluster_object, empty_block
-from lab.faults.expectations import MESH_PATHS, REMOTE_DNS
-from lab.faults.model import Create, Fault, Patch
-from lab.faults.steps.calico import BGP_CONFIGURATION, CALICO
-from lab.faults.steps.node import route_exists, route_is_absent
-from lab.faults.steps.objects import PODS, field_equals, pause_pod
-from lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.lab.calico.resources import block_affinity, cluster_object, empty_block
+from meshproof.lab.faults.expectations import MESH_PATHS, REMOTE_DNS
+from meshproof.lab.faults.model import Create, Fault, Patch
+from meshproof.lab.faults.steps.calico import BGP_CONFIGURATION, CALICO
+from meshproof.lab.faults.steps.node import route_exists, route_is_absent
+from meshproof.lab.faults.steps.objects import PODS, field_equals, pause_pod
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.layer import Layer
 
 _OUTSIDE_ADDRESS = "10.99.0.5"
 

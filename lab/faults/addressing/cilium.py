@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from analysis.core.layer import Layer
-from lab.cilium.cni import ADDRESS_ANNOTATION
-from lab.faults.expectations import REMOTE_DNS
-from lab.faults.model import Create, Fault, Patch
-from lab.faults.steps.cilium import CILIUM_NODES, CONFIG, SYSTEM
-from lab.faults.steps.objects import PODS, EditObject, field_equals, pause_pod
-from lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.lab.cilium.cni import ADDRESS_ANNOTATION
+from meshproof.lab.faults.expectations import REMOTE_DNS
+from meshproof.lab.faults.model import Create, Fault, Patch
+from meshproof.lab.faults.steps.cilium import CILIUM_NODES, CONFIG, SYSTEM
+from meshproof.lab.faults.steps.objects import PODS, EditObject, field_equals, pause_pod
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.layer import Layer
 
 _OUTSIDE_ADDRESS = "10.42.0.17"
 _UNKNOWN_BLOCK = frozenset({"NET-ROUTE-008", "NET-ROUTE-009", "NET-ROUTE-019", "NET-ROUTE-021"})

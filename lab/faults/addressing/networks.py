@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
-from analysis.core.layer import Layer
-from lab.faults.control import wait_for
-from lab.faults.expectations import MESH_PATHS, ids
-from lab.faults.model import Control, Fault, RunCommand
-from lab.faults.steps.cloud import router_location
-from lab.faults.steps.node import ip_add
-from lab.faults.steps.objects import create_service
-from lab.network.cloud import SUBNET_BRIDGE
-from lab.topology import LabTopology
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.expectations import MESH_PATHS, ids
+from meshproof.lab.faults.model import Control, Fault, RunCommand
+from meshproof.lab.faults.steps.cloud import router_location
+from meshproof.lab.faults.steps.node import ip_add
+from meshproof.lab.faults.steps.objects import create_service
+from meshproof.lab.network.cloud import SUBNET_BRIDGE
+from meshproof.lab.topology import LabTopology
+from meshproof.model.layer import Layer
 
 _NODE_ABSENT = (
     MESH_PATHS

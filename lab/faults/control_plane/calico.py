@@ -6,8 +6,7 @@ import json
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
 
-from analysis.core.layer import Layer
-from lab.calico.control_plane import (
+from meshproof.lab.calico.control_plane import (
     CONTROLLERS_RULES,
     FEDERATION_ACCOUNT,
     FEDERATION_NAMESPACE,
@@ -15,17 +14,18 @@ from lab.calico.control_plane import (
     TYPHA,
     remote_cluster_name,
 )
-from lab.calico.federated_services import SELECTOR
-from lab.calico.resources import empty_block
-from lab.calico.seed import CALICO_VERSION
-from lab.faults.expectations import BGP_DOWN, FEDERATION_DOWN
-from lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch
-from lab.faults.steps.calico import CALICO
-from lab.faults.steps.calico.bird import EditBirdConfig, bird_shows, disable_session, session_is_down
-from lab.faults.steps.node import cannot_connect, drop_on_node, run_in_node
-from lab.faults.steps.objects import EditSecret, SecretData, create_service, set_image_tag
-from lab.faults.steps.untrusted_ca import untrusted_ca_pem
-from lab.topology import API_SERVER_PORT, LabRegion, LabTopology
+from meshproof.lab.calico.federated_services import SELECTOR
+from meshproof.lab.calico.resources import empty_block
+from meshproof.lab.calico.seed import CALICO_VERSION
+from meshproof.lab.faults.expectations import BGP_DOWN, FEDERATION_DOWN
+from meshproof.lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch
+from meshproof.lab.faults.steps.calico import CALICO
+from meshproof.lab.faults.steps.calico.bird import EditBirdConfig, bird_shows, disable_session, session_is_down
+from meshproof.lab.faults.steps.node import cannot_connect, drop_on_node, run_in_node
+from meshproof.lab.faults.steps.objects import EditSecret, SecretData, create_service, set_image_tag
+from meshproof.lab.faults.steps.untrusted_ca import untrusted_ca_pem
+from meshproof.lab.topology import API_SERVER_PORT, LabRegion, LabTopology
+from meshproof.model.layer import Layer
 
 _OLD_VERSION = "v3.20.6"
 _TYPHA_IMAGE = "docker.io/calico/typha"

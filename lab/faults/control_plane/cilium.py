@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.cilium.keys import NODES, config_key
-from lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
-from lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST, ids
-from lab.faults.model import Confirm, Control, Create, Fault, NftFilter, Patch
-from lab.faults.steps.cilium import DEPLOYMENTS, SYSTEM
-from lab.faults.steps.cilium.components import KVSTORE, WithRestart, reconfigure_agents
-from lab.faults.steps.cilium.kvstore import PutKvstoreKey, is_restoring, remove_key, restore_deleted
-from lab.faults.steps.node import (
+from meshproof.lab.cilium.keys import NODES, config_key
+from meshproof.lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
+from meshproof.lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST, ids
+from meshproof.lab.faults.model import Confirm, Control, Create, Fault, NftFilter, Patch
+from meshproof.lab.faults.steps.cilium import DEPLOYMENTS, SYSTEM
+from meshproof.lab.faults.steps.cilium.components import KVSTORE, WithRestart, reconfigure_agents
+from meshproof.lab.faults.steps.cilium.kvstore import PutKvstoreKey, is_restoring, remove_key, restore_deleted
+from meshproof.lab.faults.steps.node import (
     SYN,
     cannot_connect,
     chain,
@@ -24,10 +23,11 @@ from lab.faults.steps.node import (
     python,
     while_down,
 )
-from lab.faults.steps.objects import EditSecret, SecretData, create_service, read_secret, remove_options
-from lab.faults.steps.untrusted_ca import untrusted_ca_pem, untrusted_certificate
-from lab.kube.objects import KubeObject
-from lab.topology import LabRegion, LabTopology
+from meshproof.lab.faults.steps.objects import EditSecret, SecretData, create_service, read_secret, remove_options
+from meshproof.lab.faults.steps.untrusted_ca import untrusted_ca_pem, untrusted_certificate
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.layer import Layer
 
 _SECRETS = f"{SYSTEM}/secrets"
 _MISSPELT = "crdb-cilium-wetsus"

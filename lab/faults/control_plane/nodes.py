@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Cni
-from lab.calico.control_plane import TYPHA_HEALTH_PORT
-from lab.faults.model import Fault
-from lab.faults.steps.node import FillEndpointMap, add_link, stop_forwarding, while_down
-from lab.topology import LabTopology
+from meshproof.lab.calico.control_plane import TYPHA_HEALTH_PORT
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.faults.steps.node import FillEndpointMap, add_link, stop_forwarding, while_down
+from meshproof.lab.topology import LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

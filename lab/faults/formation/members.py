@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from analysis.formation.members import database_of
-from lab.database.certificates import DCS_NAME
-from lab.database.dcs import PEER_PORT
-from lab.faults.expectations import DATABASE_POD_DOWN, FORMATION_QUERIES, SQL_WRITES, ids
-from lab.faults.model import Fault, Patch
-from lab.faults.steps.database import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.database.certificates import DCS_NAME
+from meshproof.lab.database.dcs import PEER_PORT
+from meshproof.lab.faults.expectations import DATABASE_POD_DOWN, FORMATION_QUERIES, SQL_WRITES, ids
+from meshproof.lab.faults.model import Fault, Patch
+from meshproof.lab.faults.steps.database import (
     FilterStandby,
     PatchPatroniConfig,
     ReconfigureMember,
@@ -23,8 +23,8 @@ from lab.faults.steps.database import (
     serve_plaintext_console,
     stateful_set_path,
 )
-from lab.faults.steps.database_client import list_members, member_tags, pod_path, query_returns
-from lab.topology import LabTopology
+from meshproof.lab.faults.steps.database_client import list_members, member_tags, pod_path, query_returns
+from meshproof.lab.topology import LabTopology
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.core.layer import Layer
-from analysis.formation.members import database_of
-from lab.cluster.manifests import DEFAULT_CLASS, STORAGE_CLASS
-from lab.faults.expectations import DATABASE_POD_DOWN, TLS_PROBES, ids
-from lab.faults.model import Control, Create, Delete, Fault, Patch
-from lab.faults.steps.database import NO_ROLLOUT, database_fault, stateful_set_path
-from lab.faults.steps.database_client import pod_path
-from lab.faults.steps.objects import EditObject, FillCpu, RestartPod, all_of
-from lab.topology import LabTopology
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.cluster.manifests import DEFAULT_CLASS, STORAGE_CLASS
+from meshproof.lab.faults.expectations import DATABASE_POD_DOWN, TLS_PROBES, ids
+from meshproof.lab.faults.model import Control, Create, Delete, Fault, Patch
+from meshproof.lab.faults.steps.database import NO_ROLLOUT, database_fault, stateful_set_path
+from meshproof.lab.faults.steps.database_client import pod_path
+from meshproof.lab.faults.steps.objects import EditObject, FillCpu, RestartPod, all_of
+from meshproof.lab.topology import LabTopology
+from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

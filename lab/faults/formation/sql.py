@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from lab.faults.expectations import SQL_WRITES
-from lab.faults.model import Fault
-from lab.faults.steps.database import RELOAD, RunSql, database_fault
-from lab.faults.steps.database_client import query_returns
-from lab.topology import LabTopology
+from meshproof.lab.faults.expectations import SQL_WRITES
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.faults.steps.database import RELOAD, RunSql, database_fault
+from meshproof.lab.faults.steps.database_client import query_returns
+from meshproof.lab.topology import LabTopology
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:

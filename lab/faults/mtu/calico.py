@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.calico.birdconfig import IPIP_DEVICE
-from lab.calico.resources import IPIP_MTU
-from lab.faults.model import Confirm, Fault, Patch
-from lab.faults.mtu import path_mtu
-from lab.faults.mtu.path_mtu import LOW_MTU, LOW_TUNNEL_MTU, set_mtu
-from lab.faults.steps.calico import FELIX_CONFIGURATION, LOCAL_POOL
-from lab.faults.steps.node import node_location, prints
-from lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.lab.calico.birdconfig import IPIP_DEVICE
+from meshproof.lab.calico.resources import IPIP_MTU
+from meshproof.lab.faults.model import Confirm, Fault, Patch
+from meshproof.lab.faults.mtu import path_mtu
+from meshproof.lab.faults.mtu.path_mtu import LOW_MTU, LOW_TUNNEL_MTU, set_mtu
+from meshproof.lab.faults.steps.calico import FELIX_CONFIGURATION, LOCAL_POOL
+from meshproof.lab.faults.steps.node import node_location, prints
+from meshproof.lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.cilium.datapath import MTU_SETTING, ROUTE_MTU, VXLAN_OVERHEAD
-from lab.faults.model import Confirm, Fault, Patch, Step
-from lab.faults.mtu import path_mtu
-from lab.faults.mtu.path_mtu import LOW_MTU, LOW_TUNNEL_MTU
-from lab.faults.steps.cilium import CONFIG
-from lab.faults.steps.cilium.components import SetTunnelMapEntry, reconfigure_agents, tunnel_map_has, tunnel_route
-from lab.faults.steps.node import add_link
-from lab.faults.steps.tun_relay import TunRelay
-from lab.faults.steps.tunnel import tunnel_of
-from lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.lab.cilium.datapath import MTU_SETTING, ROUTE_MTU, VXLAN_OVERHEAD
+from meshproof.lab.faults.model import Confirm, Fault, Patch, Step
+from meshproof.lab.faults.mtu import path_mtu
+from meshproof.lab.faults.mtu.path_mtu import LOW_MTU, LOW_TUNNEL_MTU
+from meshproof.lab.faults.steps.cilium import CONFIG
+from meshproof.lab.faults.steps.cilium.components import (
+    SetTunnelMapEntry,
+    reconfigure_agents,
+    tunnel_map_has,
+    tunnel_route,
+)
+from meshproof.lab.faults.steps.node import add_link
+from meshproof.lab.faults.steps.tun_relay import TunRelay
+from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

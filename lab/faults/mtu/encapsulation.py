@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Cni
-from analysis.facts import SecurityRule
-from lab.faults.expectations import MESH_PATHS
-from lab.faults.model import Fault, Patch, RunCommand, Step
-from lab.faults.steps.calico import FELIX_CONFIGURATION
-from lab.faults.steps.cloud import add_rule, router_location
-from lab.faults.steps.node import add_link, ip_add, node_location, prints, source_nat
-from lab.faults.steps.tunnel import tunnel_of
-from lab.network.cloud import ANY_SOURCE, CHECKED, TABLE
-from lab.topology import AZURE, CILIUM_PORT, CILIUM_VNI, UNDERLAY_MTU, LabNode, LabTopology
+from meshproof.lab.faults.expectations import MESH_PATHS
+from meshproof.lab.faults.model import Fault, Patch, RunCommand, Step
+from meshproof.lab.faults.steps.calico import FELIX_CONFIGURATION
+from meshproof.lab.faults.steps.cloud import add_rule, router_location
+from meshproof.lab.faults.steps.node import add_link, ip_add, node_location, prints, source_nat
+from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.network.cloud import ANY_SOURCE, CHECKED, TABLE
+from meshproof.lab.topology import AZURE, CILIUM_PORT, CILIUM_VNI, UNDERLAY_MTU, LabNode, LabTopology
+from meshproof.model.facts import SecurityRule
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni
 
 _TUNNEL_BYPASSED = frozenset({"NET-ROUTE-009", "NET-ROUTE-010", "NET-POD-007", "NET-UNDR-013", "NET-UNDR-016"})
 """Affected by a tunnel bypass: it adds a route, hops and unplanned cloud rules."""

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Cni, DatabasePlan
-from analysis.formation.members import database_of
-from lab.faults.expectations import ids
-from lab.faults.model import Confirm, Fault, NftFilter, RunCommand, Step
-from lab.faults.steps.cloud import router_location
-from lab.faults.steps.node import chain, drop_in_region, match_pod_traffic, node_location, pings
-from lab.faults.steps.objects import all_of
-from lab.faults.steps.policy import OnDatabasePod
-from lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.faults.expectations import ids
+from meshproof.lab.faults.model import Confirm, Fault, NftFilter, RunCommand, Step
+from meshproof.lab.faults.steps.cloud import router_location
+from meshproof.lab.faults.steps.node import chain, drop_in_region, match_pod_traffic, node_location, pings
+from meshproof.lab.faults.steps.objects import all_of
+from meshproof.lab.faults.steps.policy import OnDatabasePod
+from meshproof.lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni, DatabasePlan
 
 LOW_MTU, LOW_TUNNEL_MTU = 1400, 1350
 """In bytes: enough for route exchange, too small for an encapsulated full-size pod packet."""

@@ -5,18 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from analysis.core.layer import Layer
-from analysis.core.plan import DatabasePlan
-from analysis.formation.members import database_of
-from lab.calico.control_plane import FEDERATION_ACCOUNT, TYPHA
-from lab.calico.felix import ANTI_SPOOFING_RULE, RAW_CHAIN
-from lab.calico.felix import TABLE as FILTER_TABLE
-from lab.calico.policy.engine import TABLE
-from lab.calico.policy.seed import NAME
-from lab.calico.resources import cluster_object
-from lab.faults.expectations import CROSS_REGION_FLOWS, DENIALS, FEDERATION_DOWN
-from lab.faults.model import Create, Delete, Fault, Patch, RunCommand
-from lab.faults.policy.enforcement import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.calico.control_plane import FEDERATION_ACCOUNT, TYPHA
+from meshproof.lab.calico.felix import ANTI_SPOOFING_RULE, RAW_CHAIN
+from meshproof.lab.calico.felix import TABLE as FILTER_TABLE
+from meshproof.lab.calico.policy.engine import TABLE
+from meshproof.lab.calico.policy.seed import NAME
+from meshproof.lab.calico.resources import cluster_object
+from meshproof.lab.faults.expectations import CROSS_REGION_FLOWS, DENIALS, FEDERATION_DOWN
+from meshproof.lab.faults.model import Create, Delete, Fault, Patch, RunCommand
+from meshproof.lab.faults.policy.enforcement import (
     UNDECLARED_CIDR,
     UNDECLARED_PORT,
     member_restart_blocked,
@@ -24,8 +22,8 @@ from lab.faults.policy.enforcement import (
     policy_fault,
     undeclared_allow_rules,
 )
-from lab.faults.steps.calico import CALICO
-from lab.faults.steps.calico.policy import (
+from meshproof.lab.faults.steps.calico import CALICO
+from meshproof.lab.faults.steps.calico.policy import (
     DATABASE,
     POLICY,
     CreateNetworkSet,
@@ -42,11 +40,13 @@ from lab.faults.steps.calico.policy import (
     revoke_pod_access,
     without_dns,
 )
-from lab.faults.steps.database_client import pod_path
-from lab.faults.steps.node import node_location
-from lab.faults.steps.objects import EditObject, RestartPod, all_of
-from lab.faults.steps.policy import table_has
-from lab.topology import LabTopology
+from meshproof.lab.faults.steps.database_client import pod_path
+from meshproof.lab.faults.steps.node import node_location
+from meshproof.lab.faults.steps.objects import EditObject, RestartPod, all_of
+from meshproof.lab.faults.steps.policy import table_has
+from meshproof.lab.topology import LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import DatabasePlan
 
 _TYPHA = f"/apis/apps/v1/namespaces/calico-system/deployments/{TYPHA}"
 _FEDERATION_ROLE = f"/apis/rbac.authorization.k8s.io/v1/clusterroles/{FEDERATION_ACCOUNT}"

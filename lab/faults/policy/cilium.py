@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from lab.cilium.isolation import CLUSTER_KEY, NAMESPACE_KEY
-from lab.cilium.keys import NAMESPACE_ANNOTATION
-from lab.faults.expectations import DENIALS, ids
-from lab.faults.model import Delete, Fault, Patch
-from lab.faults.policy.enforcement import (
+from meshproof.lab.cilium.isolation import CLUSTER_KEY, NAMESPACE_KEY
+from meshproof.lab.cilium.keys import NAMESPACE_ANNOTATION
+from meshproof.lab.faults.expectations import DENIALS, ids
+from meshproof.lab.faults.model import Delete, Fault, Patch
+from meshproof.lab.faults.policy.enforcement import (
     UNDECLARED_CIDR,
     UNDECLARED_PORT,
     member_restart_blocked,
@@ -16,8 +16,8 @@ from lab.faults.policy.enforcement import (
     policy_fault,
     undeclared_allow_rules,
 )
-from lab.faults.steps.cilium.components import reconfigure_agents
-from lab.faults.steps.cilium.policy import (
+from meshproof.lab.faults.steps.cilium.components import reconfigure_agents
+from meshproof.lab.faults.steps.cilium.policy import (
     FROM_CLIENTS,
     FROM_DATABASE,
     POLICY,
@@ -43,8 +43,8 @@ from lab.faults.steps.cilium.policy import (
     without_port,
     without_rule,
 )
-from lab.faults.steps.objects import EditObject
-from lab.topology import LabTopology
+from meshproof.lab.faults.steps.objects import EditObject
+from meshproof.lab.topology import LabTopology
 
 _STRAY_PORT = "26258"
 

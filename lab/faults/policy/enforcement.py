@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Cni, PolicyPlan
-from analysis.formation.members import database_of
-from lab.calico.policy.engine import TABLE as CALICO_TABLE
-from lab.cilium.policy.enforcer import TABLE as CILIUM_TABLE
-from lab.faults.expectations import CROSS_REGION_FLOWS, DATABASE_POD_DOWN, DENIALS, ids
-from lab.faults.model import Confirm, Fault, Patch, Step
-from lab.faults.steps.database import NO_ROLLOUT, stateful_set_path
-from lab.faults.steps.database_client import pod_path
-from lab.faults.steps.node import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.calico.policy.engine import TABLE as CALICO_TABLE
+from meshproof.lab.cilium.policy.enforcer import TABLE as CILIUM_TABLE
+from meshproof.lab.faults.expectations import CROSS_REGION_FLOWS, DATABASE_POD_DOWN, DENIALS, ids
+from meshproof.lab.faults.model import Confirm, Fault, Patch, Step
+from meshproof.lab.faults.steps.database import NO_ROLLOUT, stateful_set_path
+from meshproof.lab.faults.steps.database_client import pod_path
+from meshproof.lab.faults.steps.node import (
     command_succeeds,
     drop_in_region,
     drop_on_node,
@@ -21,8 +19,8 @@ from lab.faults.steps.node import (
     node_location,
     source_nat,
 )
-from lab.faults.steps.objects import RestartPod, all_of
-from lab.faults.steps.policy import (
+from meshproof.lab.faults.steps.objects import RestartPod, all_of
+from meshproof.lab.faults.steps.policy import (
     FLUSH_SCRIPT,
     FREEZE_SCRIPT,
     PLANTED_RULE,
@@ -33,7 +31,9 @@ from lab.faults.steps.policy import (
     is_not_ready,
     table_has,
 )
-from lab.topology import LabRegion, LabTopology
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni, PolicyPlan
 
 _MEMBER_BLOCKED = CROSS_REGION_FLOWS | ids("NET-DNS", 6, 8, 9) | ids("NET-POL", 4, 8, 10)
 """DNS and policy requirements affected when policy prevents a database member from starting."""

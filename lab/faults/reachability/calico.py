@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.calico.birdconfig import IPIP_DEVICE
-from lab.faults.expectations import REMOTE_DNS
-from lab.faults.model import Fault, Patch
-from lab.faults.steps.calico import LOCAL_POOL
-from lab.faults.steps.node import drop_in_region, ip_add, node_location, pings
-from lab.topology import LabTopology
+from meshproof.lab.calico.birdconfig import IPIP_DEVICE
+from meshproof.lab.faults.expectations import REMOTE_DNS
+from meshproof.lab.faults.model import Fault, Patch
+from meshproof.lab.faults.steps.calico import LOCAL_POOL
+from meshproof.lab.faults.steps.node import drop_in_region, ip_add, node_location, pings
+from meshproof.lab.topology import LabTopology
+from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.cilium.datapath import HOST_DEVICE
-from lab.faults.model import Fault, NftFilter
-from lab.faults.steps.node import chain, filter_region, node_location, pings
-from lab.topology import EGRESS, LabTopology
+from meshproof.lab.cilium.datapath import HOST_DEVICE
+from meshproof.lab.faults.model import Fault, NftFilter
+from meshproof.lab.faults.steps.node import chain, filter_region, node_location, pings
+from meshproof.lab.topology import EGRESS, LabTopology
+from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

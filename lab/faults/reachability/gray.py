@@ -6,14 +6,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
-from analysis.core.formatting import qualify_name
-from analysis.core.layer import Layer
-from analysis.formation.members import database_of
-from lab.faults.expectations import DATABASE_POD_DOWN, DNS_SAMPLES, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY, ids
-from lab.faults.model import Control, Fault, NftFilter
-from lab.faults.steps.cloud import drop_in_vpc, router_location
-from lab.faults.steps.database_client import pod_address
-from lab.faults.steps.node import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.faults.expectations import (
+    DATABASE_POD_DOWN,
+    DNS_SAMPLES,
+    MESH_PATHS,
+    OVERLAY_DOWN,
+    PATH_QUALITY,
+    ids,
+)
+from meshproof.lab.faults.model import Control, Fault, NftFilter
+from meshproof.lab.faults.steps.cloud import drop_in_vpc, router_location
+from meshproof.lab.faults.steps.database_client import pod_address
+from meshproof.lab.faults.steps.node import (
     chain,
     command_succeeds,
     drop_in_region,
@@ -24,9 +29,11 @@ from lab.faults.steps.node import (
     node_location,
     python,
 )
-from lab.faults.steps.tun_relay import TunRelay
-from lab.faults.steps.tunnel import tunnel_of
-from lab.topology import LabNode, LabTopology
+from meshproof.lab.faults.steps.tun_relay import TunRelay
+from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.model.formatting import qualify_name
+from meshproof.model.layer import Layer
 
 _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
 _RANDOM_LOSS = (

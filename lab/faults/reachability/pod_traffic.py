@@ -6,10 +6,9 @@ import re
 from collections.abc import Iterator
 from datetime import timedelta
 
-from analysis.core.layer import Layer
-from lab.faults.expectations import MESH_PATHS, POD_SNAT, REMOTE_DNS, ids
-from lab.faults.model import Confirm, Control, Create, Fault
-from lab.faults.steps.node import (
+from meshproof.lab.faults.expectations import MESH_PATHS, POD_SNAT, REMOTE_DNS, ids
+from meshproof.lab.faults.model import Confirm, Control, Create, Fault
+from meshproof.lab.faults.steps.node import (
     FillEndpointMap,
     drop_in_region,
     drop_on_node,
@@ -18,10 +17,11 @@ from lab.faults.steps.node import (
     node_location,
     source_nat,
 )
-from lab.faults.steps.objects import PODS, pause_pod
-from lab.faults.steps.tun_relay import TunRelay
-from lab.faults.steps.tunnel import tunnel_of
-from lab.topology import LabNode, LabTopology
+from meshproof.lab.faults.steps.objects import PODS, pause_pod
+from meshproof.lab.faults.steps.tun_relay import TunRelay
+from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.model.layer import Layer
 
 _TCP_DOWN = ids("NET-POD", 4, 5, 10, 11, 13) | ids("MESH-CP", 10, 11) | {"NET-ROUTE-014", "NET-MTU-003"}
 """Affected when pods cannot open TCP connections to another region."""

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from analysis.core.plan import REFLECTOR_LABEL
-from lab.calico.birdconfig import IPIP_DEVICE
-from lab.calico.resources import REFLECTOR_ANNOTATION
-from lab.faults.expectations import BGP_DOWN, MESH_PATHS, REMOTE_DNS, ids
-from lab.faults.model import Delete, Fault, NftFilter, Patch
-from lab.faults.steps.calico import BGP_CONFIGURATION, CALICO, FELIX_CONFIGURATION
-from lab.faults.steps.calico.bird import (
+from meshproof.lab.calico.birdconfig import IPIP_DEVICE
+from meshproof.lab.calico.resources import REFLECTOR_ANNOTATION
+from meshproof.lab.faults.expectations import BGP_DOWN, MESH_PATHS, REMOTE_DNS, ids
+from meshproof.lab.faults.model import Delete, Fault, NftFilter, Patch
+from meshproof.lab.faults.steps.calico import BGP_CONFIGURATION, CALICO, FELIX_CONFIGURATION
+from meshproof.lab.faults.steps.calico.bird import (
     BIRDCL,
     EditBirdConfig,
     bird_shows,
@@ -21,7 +19,7 @@ from lab.faults.steps.calico.bird import (
     session_is_down,
     session_name,
 )
-from lab.faults.steps.node import (
+from meshproof.lab.faults.steps.node import (
     SYN,
     chain,
     in_node,
@@ -35,7 +33,9 @@ from lab.faults.steps.node import (
     when_cordoned,
     while_cordoned,
 )
-from lab.topology import LabNode, LabTopology
+from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import REFLECTOR_LABEL
 
 _EXPORT_FILTER = "filter calico_export_to_bgp_peers {"
 _IMPORT_FILTER = "filter calico_next_hops {"

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.cilium.datapath import HOST_DEVICE, ROUTE_MTU, TUNNEL_DEVICE
-from lab.cilium.keys import NODES
-from lab.cilium.names import CLUSTERMESH_SECRET
-from lab.faults.expectations import KVSTORE_UNREACHABLE, MESH_PATHS, POD_SNAT, REMOTE_STATE_LOST, ids
-from lab.faults.model import Create, Delete, Fault, Patch, RunCommand
-from lab.faults.steps.cilium import CILIUM_NODES, DEPLOYMENTS, IDENTITIES, SYSTEM
-from lab.faults.steps.cilium.components import (
+from meshproof.lab.cilium.datapath import HOST_DEVICE, ROUTE_MTU, TUNNEL_DEVICE
+from meshproof.lab.cilium.keys import NODES
+from meshproof.lab.cilium.names import CLUSTERMESH_SECRET
+from meshproof.lab.faults.expectations import KVSTORE_UNREACHABLE, MESH_PATHS, POD_SNAT, REMOTE_STATE_LOST, ids
+from meshproof.lab.faults.model import Create, Delete, Fault, Patch, RunCommand
+from meshproof.lab.faults.steps.cilium import CILIUM_NODES, DEPLOYMENTS, IDENTITIES, SYSTEM
+from meshproof.lab.faults.steps.cilium.components import (
     KVSTORE,
     CleanUpIdentities,
     SetTunnelMapEntry,
@@ -21,8 +20,8 @@ from lab.faults.steps.cilium.components import (
     tunnel_map_has,
     tunnel_route,
 )
-from lab.faults.steps.cilium.kvstore import is_restoring, remove_key, restore_deleted
-from lab.faults.steps.node import (
+from meshproof.lab.faults.steps.cilium.kvstore import is_restoring, remove_key, restore_deleted
+from meshproof.lab.faults.steps.node import (
     SYN,
     cannot_connect,
     drop_on_node,
@@ -33,8 +32,9 @@ from lab.faults.steps.node import (
     when_cordoned,
     while_cordoned,
 )
-from lab.faults.steps.objects import EditSecret, SecretData
-from lab.topology import API_SERVER_PORT, LabTopology
+from meshproof.lab.faults.steps.objects import EditSecret, SecretData
+from meshproof.lab.topology import API_SERVER_PORT, LabTopology
+from meshproof.model.layer import Layer
 
 _MISSPELT = "crdb-cilium-wetsus"
 _MISDIRECTED = MESH_PATHS | {"NET-POD-012", "NET-POD-013", "MESH-CP-015"}

@@ -6,11 +6,11 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from analysis.facts import SecurityRule
-from lab.faults.model import Control, FaultError, NftFilter
-from lab.faults.steps.node import chain, kernel_routes
-from lab.network.cloud import TABLE, rule_text, security_group
-from lab.topology import AZURE, LabRegion, LabTopology
+from meshproof.lab.faults.model import Control, FaultError, NftFilter
+from meshproof.lab.faults.steps.node import chain, kernel_routes
+from meshproof.lab.network.cloud import TABLE, rule_text, security_group
+from meshproof.lab.topology import AZURE, LabRegion, LabTopology
+from meshproof.model.facts import SecurityRule
 
 ChainEdit = Callable[[str], str]
 """Transforms the `nft list chain` output of a chain."""

@@ -14,12 +14,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from analysis.core.layer import Layer
-from analysis.core.plan import DatabasePlan
-from analysis.formation.members import database_of
-from lab.faults.control import wait_for
-from lab.faults.model import Confirm, Control, Fault, FaultError, NftFilter, Step
-from lab.faults.steps.database_client import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.model import Confirm, Control, Fault, FaultError, NftFilter, Step
+from meshproof.lab.faults.steps.database_client import (
     call_patroni,
     parse_rows,
     pod_address,
@@ -29,9 +27,11 @@ from lab.faults.steps.database_client import (
     run_sql,
     standby_regions,
 )
-from lab.faults.steps.node import SYN, RunProcess, chain, drop_in_region, python
-from lab.kube.objects import is_ready
-from lab.topology import LabRegion, LabTopology
+from meshproof.lab.faults.steps.node import SYN, RunProcess, chain, drop_in_region, python
+from meshproof.lab.kube.objects import is_ready
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import DatabasePlan
 
 PEM = serialization.Encoding.PEM
 RELOAD = "SELECT pg_reload_conf()"

@@ -7,12 +7,12 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import COCKROACHDB
-from analysis.formation.members import database_of
-from lab.database.certificates import SUPERUSER
-from lab.faults.model import CommandOutput, Confirm, Control
-from lab.kube.objects import is_ready
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.database.certificates import SUPERUSER
+from meshproof.lab.faults.model import CommandOutput, Confirm, Control
+from meshproof.lab.kube.objects import is_ready
+from meshproof.model.facts import COCKROACHDB
+from meshproof.model.plan import DatabasePlan
 
 _HEALTHY_STATES = ("running", "streaming")
 """Patroni states of a healthy primary or standby."""

@@ -10,10 +10,10 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
-from lab.faults.control import wait_for
-from lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter, RunCommand
-from lab.runtime.namespace_exec import command_at
-from lab.topology import INTERNET, LabNode, LabRegion
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter, RunCommand
+from meshproof.lab.runtime.namespace_exec import command_at
+from meshproof.lab.topology import INTERNET, LabNode, LabRegion
 
 SYN = "tcp flags & (syn | ack) == syn"
 """The nftables match for the first packet of a TCP connection. Dropping it spares established connections."""

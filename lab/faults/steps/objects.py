@@ -9,10 +9,10 @@ from typing import Any
 
 from kubernetes.utils import parse_quantity
 
-from lab.cluster.manifests import PAUSE_IMAGE
-from lab.faults.model import Confirm, Control, Create, FaultError, Patch, Step
-from lab.faults.steps.node import node_path
-from lab.topology import LabNode
+from meshproof.lab.cluster.manifests import PAUSE_IMAGE
+from meshproof.lab.faults.model import Confirm, Control, Create, FaultError, Patch, Step
+from meshproof.lab.faults.steps.node import node_path
+from meshproof.lab.topology import LabNode
 
 PODS = "/api/v1/namespaces/default/pods"
 SERVICES = "/api/v1/namespaces/default/services"

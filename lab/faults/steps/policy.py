@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.formation.members import database_of
-from lab.faults.model import Confirm, Control, Step
-from lab.faults.steps.database_client import pod_path
-from lab.faults.steps.node import node_location, python, start_process, stop_process
-from lab.topology import LabNode, LabRegion
+from meshproof.analysis.formation.members import database_of
+from meshproof.lab.faults.model import Confirm, Control, Step
+from meshproof.lab.faults.steps.database_client import pod_path
+from meshproof.lab.faults.steps.node import node_location, python, start_process, stop_process
+from meshproof.lab.topology import LabNode, LabRegion
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from lab.faults.model import Control
-from lab.faults.steps.node import node_location, python, start_process, stop_process
-from lab.topology import LabNode
+from meshproof.lab.faults.model import Control
+from meshproof.lab.faults.steps.node import node_location, python, start_process, stop_process
+from meshproof.lab.topology import LabNode
 
 _DEVICE = "relay0"
 _TABLE = 99

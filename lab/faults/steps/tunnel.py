@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from analysis.core.plan import Cni
-from lab.calico import birdconfig
-from lab.cilium import datapath
-from lab.network.cloud import IPIP, UDP
-from lab.topology import CILIUM_PORT, LabRegion, LabTopology
+from meshproof.lab.calico import birdconfig
+from meshproof.lab.cilium import datapath
+from meshproof.lab.network.cloud import IPIP, UDP
+from meshproof.lab.topology import CILIUM_PORT, LabRegion, LabTopology
+from meshproof.model.plan import Cni
 
 
 @dataclass(frozen=True)

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.faults.expectations import DENIALS, UNDERLAY_DOWN, ids
-from lab.faults.model import Fault, Patch, RunCommand
-from lab.faults.steps.calico import LOCAL_POOL
-from lab.faults.steps.cloud import ChangeVpcRoute, EditRouterChain, SetLinkDown, is_rule, router_location, without_rule
-from lab.faults.steps.node import ip_add
-from lab.network.cloud import FORWARDED, NOT_TRANSITIVE, SUBNET_BRIDGE, VNET_ACCESS
-from lab.topology import ADMIN_ADDRESS, AZURE, LabRegion, LabTopology
+from meshproof.lab.faults.expectations import DENIALS, UNDERLAY_DOWN, ids
+from meshproof.lab.faults.model import Fault, Patch, RunCommand
+from meshproof.lab.faults.steps.calico import LOCAL_POOL
+from meshproof.lab.faults.steps.cloud import (
+    ChangeVpcRoute,
+    EditRouterChain,
+    SetLinkDown,
+    is_rule,
+    router_location,
+    without_rule,
+)
+from meshproof.lab.faults.steps.node import ip_add
+from meshproof.lab.network.cloud import FORWARDED, NOT_TRANSITIVE, SUBNET_BRIDGE, VNET_ACCESS
+from meshproof.lab.topology import ADMIN_ADDRESS, AZURE, LabRegion, LabTopology
+from meshproof.model.layer import Layer
 
 _INTRA_CLUSTER_DOWN = (
     DENIALS

@@ -5,15 +5,23 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Iterator
 
-from analysis.core.layer import Layer
-from lab.faults.expectations import MESH_PATHS, UNDERLAY_DOWN, ids
-from lab.faults.model import Fault, RunCommand
-from lab.faults.steps.cloud import drop_in_vpc
-from lab.faults.steps.node import SYN, command_succeeds, drop_on_node, in_node, node_location, pings, run_in_node
-from lab.faults.steps.objects import FREE_MILLICORES, FillCpu
-from lab.faults.steps.tunnel import tunnel_of
-from lab.kubeadm import images
-from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, LabNode, LabTopology
+from meshproof.lab.faults.expectations import MESH_PATHS, UNDERLAY_DOWN, ids
+from meshproof.lab.faults.model import Fault, RunCommand
+from meshproof.lab.faults.steps.cloud import drop_in_vpc
+from meshproof.lab.faults.steps.node import (
+    SYN,
+    command_succeeds,
+    drop_on_node,
+    in_node,
+    node_location,
+    pings,
+    run_in_node,
+)
+from meshproof.lab.faults.steps.objects import FREE_MILLICORES, FillCpu
+from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.kubeadm import images
+from meshproof.lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, LabNode, LabTopology
+from meshproof.model.layer import Layer
 
 _SYSCTL_FILE = "/etc/sysctl.d/99-kubernetes.conf"
 _SECONDS_AHEAD = 30

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 
-from analysis.core.layer import Layer
-from analysis.facts import SecurityRule
-from lab.faults.expectations import OVERLAY_DOWN, ids
-from lab.faults.model import Fault
-from lab.faults.steps.cloud import EditRouterChain, add_rule, edit_security_group, with_sources, without_rule
-from lab.network.cloud import ANY_SOURCE, ICMP, TCP, UDP
-from lab.topology import ADMIN_ADDRESS, AZURE, CILIUM_PORT, LabRegion, LabTopology
+from meshproof.lab.faults.expectations import OVERLAY_DOWN, ids
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.faults.steps.cloud import EditRouterChain, add_rule, edit_security_group, with_sources, without_rule
+from meshproof.lab.network.cloud import ANY_SOURCE, ICMP, TCP, UDP
+from meshproof.lab.topology import ADMIN_ADDRESS, AZURE, CILIUM_PORT, LabRegion, LabTopology
+from meshproof.model.facts import SecurityRule
+from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:

@@ -1,5 +1,5 @@
 """The database adapter for CockroachDB."""
 
-from probes.database.cockroachdb.adapter import CockroachDB, connect
+from meshproof.probes.database.cockroachdb.adapter import CockroachDB, connect
 
 __all__ = ["CockroachDB", "connect"]

@@ -11,10 +11,11 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any, TypeVar
 
-from analysis.core.fleet import DatabaseAccess, Fleet
-from analysis.core.plan import Canary, DatabasePlan
-from analysis.dns.config import zone_of
-from analysis.facts import (
+from meshproof.analysis.dns.config import zone_of
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE
+from meshproof.analysis.formation.placement import critical_regions
+from meshproof.analysis.formation.refusals import THROTTLED, explain_refusal
+from meshproof.model.facts import (
     COCKROACHDB,
     DatabaseNode,
     Gap,
@@ -24,22 +25,26 @@ from analysis.facts import (
     ReadinessSample,
     ReplicationCount,
 )
-from analysis.facts import Database as DatabaseFacts
-from analysis.formation.members import WORKLOADS_DATABASE
-from analysis.formation.placement import critical_regions
-from analysis.formation.refusals import THROTTLED, explain_refusal
-from analysis.history.operation import TABLE_OPERATIONS
-from probes.database import large_rows, small_rows, temporary
-from probes.database.cockroachdb import console, statements
-from probes.database.cockroachdb.console import ConsoleClient
-from probes.database.cockroachdb.rebalancing import METRICS_TIMEOUT, await_stable_placement, is_rebalancing, poll_until
-from probes.database.cockroachdb.release import locality_tier, parse_release
-from probes.database.cockroachdb.statements import QueryFunction
-from probes.database.dialer import Dialer
-from probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
-from probes.database.members import MemberCache
-from probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from probes.database.workload import TABLES, seed_statements
+from meshproof.model.facts import Database as DatabaseFacts
+from meshproof.model.facts.operation import TABLE_OPERATIONS
+from meshproof.model.fleet import DatabaseAccess, Fleet
+from meshproof.model.plan import Canary, DatabasePlan
+from meshproof.probes.database import large_rows, small_rows, temporary
+from meshproof.probes.database.cockroachdb import console, statements
+from meshproof.probes.database.cockroachdb.console import ConsoleClient
+from meshproof.probes.database.cockroachdb.rebalancing import (
+    METRICS_TIMEOUT,
+    await_stable_placement,
+    is_rebalancing,
+    poll_until,
+)
+from meshproof.probes.database.cockroachdb.release import locality_tier, parse_release
+from meshproof.probes.database.cockroachdb.statements import QueryFunction
+from meshproof.probes.database.dialer import Dialer
+from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
+from meshproof.probes.database.members import MemberCache
+from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
+from meshproof.probes.database.workload import TABLES, seed_statements
 
 T = TypeVar("T")
 

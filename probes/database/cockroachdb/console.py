@@ -10,12 +10,12 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from itertools import product
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import Gap, HealthResponse, ReplicationCount
-from analysis.formation.members import PlannedMember
-from probes.database.concurrency import map_concurrently
-from probes.database.dialer import Dialer
-from probes.database.https import HttpsResponse, https_get
+from meshproof.analysis.formation.members import PlannedMember
+from meshproof.model.facts import Gap, HealthResponse, ReplicationCount
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.dialer import Dialer
+from meshproof.probes.database.https import HttpsResponse, https_get
 
 _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? (?P<value>\S+)")
 

@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import InitAttempt
-from analysis.formation.members import PlannedMember
-from kube.cluster import Cluster, KubeObject
-from kube.database import (
+from meshproof.analysis.formation.members import PlannedMember
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import (
     volume_secrets,
 )
-from kube.errors import ProbeError
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import InitAttempt
+from meshproof.model.plan import DatabasePlan
 
 PROGRAM = "/cockroach/cockroach"
 ALREADY_INITIALIZED = "already been initialized"

@@ -8,8 +8,8 @@ from typing import TypeVar
 
 from tenacity import wait_fixed
 
-from analysis.facts import Placement
-from probes.runtime.polling import poll
+from meshproof.model.facts import Placement
+from meshproof.probes.runtime.polling import poll
 
 T = TypeVar("T")
 

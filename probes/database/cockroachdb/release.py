@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from probes.database.interface import DatabaseError
+from meshproof.probes.database.interface import DatabaseError
 
 _VERSION = re.compile(r"\bv\d+\.\d+\.\d+\S*")
 

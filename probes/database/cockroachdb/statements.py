@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from itertools import chain, pairwise, repeat
 from typing import Any, TypeAlias
 
-from analysis.facts import (
+from meshproof.model.facts import (
     DatabaseNode,
     NodeLink,
     Placement,
@@ -25,8 +25,8 @@ from analysis.facts import (
     SurvivalGoal,
     ZoneConfiguration,
 )
-from probes.database.cockroachdb.release import locality_tier
-from probes.database.interface import DatabaseError
+from meshproof.probes.database.cockroachdb.release import locality_tier
+from meshproof.probes.database.interface import DatabaseError
 
 Rows: TypeAlias = Sequence[Mapping[str, Any]]
 QueryFunction: TypeAlias = Callable[[str], Rows]

@@ -8,21 +8,21 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from analysis.facts import POSTGRESQL, NodeRole, RangeSample, ReadinessSample
-from analysis.facts import Database as DatabaseFacts
-from analysis.formation.members import PlannedMember
-from analysis.history.operation import TABLE_OPERATIONS
-from probes.database.https import HttpsResponse
-from probes.database.interface import DatabaseError, EngineTimings
-from probes.database.members import MemberCache
-from probes.database.postgresql import patroni
-from probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
-from probes.database.postgresql.observation import observe, read_placement
-from probes.database.workload import TABLES, seed_statements
+from meshproof.analysis.formation.members import PlannedMember
+from meshproof.model.facts import POSTGRESQL, NodeRole, RangeSample, ReadinessSample
+from meshproof.model.facts import Database as DatabaseFacts
+from meshproof.model.facts.operation import TABLE_OPERATIONS
+from meshproof.probes.database.https import HttpsResponse
+from meshproof.probes.database.interface import DatabaseError, EngineTimings
+from meshproof.probes.database.members import MemberCache
+from meshproof.probes.database.postgresql import patroni
+from meshproof.probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
+from meshproof.probes.database.postgresql.observation import observe, read_placement
+from meshproof.probes.database.workload import TABLES, seed_statements
 
 if TYPE_CHECKING:
-    from analysis.core.fleet import Fleet
-    from probes.database.dialer import Dialer
+    from meshproof.model.fleet import Fleet
+    from meshproof.probes.database.dialer import Dialer
 
 ELECTION_S, SETTLE_S = 15.0, 60.0
 """Seconds allowed for the election after twice the leader TTL, and then for all standbys to resume streaming."""

@@ -9,22 +9,22 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from analysis.formation.members import PlannedMember, database_of
-from probes.database import temporary
-from probes.database.concurrency import map_concurrently
-from probes.database.https import HttpsResponse, https_get
-from probes.database.interface import DatabaseError, SessionError
-from probes.database.members import MemberCache
-from probes.database.postgresql import patroni
-from probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from probes.database.workload import ADMIN_DATABASE
+from meshproof.analysis.formation.members import PlannedMember, database_of
+from meshproof.probes.database import temporary
+from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.https import HttpsResponse, https_get
+from meshproof.probes.database.interface import DatabaseError, SessionError
+from meshproof.probes.database.members import MemberCache
+from meshproof.probes.database.postgresql import patroni
+from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
+from meshproof.probes.database.workload import ADMIN_DATABASE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from analysis.core.fleet import Fleet
-    from analysis.core.plan import Canary
-    from probes.database.dialer import Dialer
+    from meshproof.model.fleet import Fleet
+    from meshproof.model.plan import Canary
+    from meshproof.probes.database.dialer import Dialer
 
 REQUEST_TIMEOUT = timedelta(seconds=3)
 

@@ -13,8 +13,9 @@ from statistics import fmean
 from threading import Event
 from typing import TYPE_CHECKING
 
-from analysis.dns.config import zone_of
-from analysis.facts import (
+from meshproof.analysis.dns.config import zone_of
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
+from meshproof.model.facts import (
     POSTGRESQL,
     CrossRegionRead,
     DatabaseNode,
@@ -27,18 +28,17 @@ from analysis.facts import (
     Replica,
     SurvivalGoal,
 )
-from analysis.facts import Database as DatabaseFacts
-from analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
-from probes.database import large_rows, small_rows
-from probes.database.concurrency import map_concurrently
-from probes.database.interface import DatabaseError
-from probes.database.postgresql import patroni
-from probes.database.session import SqlSession
-from probes.database.workload import ADMIN_DATABASE
-from probes.runtime.clocks import estimate_clock_offset
+from meshproof.model.facts import Database as DatabaseFacts
+from meshproof.probes.database import large_rows, small_rows
+from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.postgresql import patroni
+from meshproof.probes.database.session import SqlSession
+from meshproof.probes.database.workload import ADMIN_DATABASE
+from meshproof.probes.runtime.clocks import estimate_clock_offset
 
 if TYPE_CHECKING:
-    from probes.database.postgresql.client import PatroniClient
+    from meshproof.probes.database.postgresql.client import PatroniClient
 
 TIMEOUT = timedelta(seconds=15)
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from analysis.facts import NodeRole
-from probes.database.https import HttpsResponse
+from meshproof.model.facts import NodeRole
+from meshproof.probes.database.https import HttpsResponse
 
 CLUSTER, MEMBER, SETTINGS = "/cluster", "/patroni", "/config"
 LIVENESS, READINESS = "/liveness", "/readiness"

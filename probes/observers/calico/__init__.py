@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from probes.observers.calico.addressing import observe_addressing
-from probes.observers.calico.components import observe_components
-from probes.observers.calico.configuration import observe_configuration
-from probes.observers.calico.federation import observe_federation
-from probes.observers.calico.forwarding import observe_forwarding
-from probes.observers.calico.routing import observe_routing
-from probes.observers.observer import Observer
+from meshproof.probes.observers.calico.addressing import observe_addressing
+from meshproof.probes.observers.calico.components import observe_components
+from meshproof.probes.observers.calico.configuration import observe_configuration
+from meshproof.probes.observers.calico.federation import observe_federation
+from meshproof.probes.observers.calico.forwarding import observe_forwarding
+from meshproof.probes.observers.calico.routing import observe_routing
+from meshproof.probes.observers.observer import Observer
 
 OBSERVERS: Mapping[str, Observer] = MappingProxyType(
     {

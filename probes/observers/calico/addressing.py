@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network
 
-from analysis.facts import Addressing, AddressPool, Gap, IpamBlock
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.observers.observer import merge_facts
-from probes.runtime.calico_api import calico_group, calico_objects
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
+from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.runtime.calico_api import calico_group, calico_objects
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_BLOCK_SIZE = 26
 VIRTUAL = "virtual"

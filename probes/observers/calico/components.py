@@ -7,16 +7,16 @@ from collections import defaultdict
 from collections.abc import Iterable
 from http import HTTPStatus
 
-from analysis.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError, ProbeError, suppress_status
-from probes.observers.calico.addressing import read_pool
-from probes.observers.control_plane.workloads import read_workload
-from probes.observers.routing.kernel import NO_TABLE, observe_kernels
-from probes.runtime.calico_api import calico_group, calico_namespace, calico_objects
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.model.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
+from meshproof.probes.observers.calico.addressing import read_pool
+from meshproof.probes.observers.control_plane.workloads import read_workload
+from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
+from meshproof.probes.runtime.calico_api import calico_group, calico_namespace, calico_objects
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 TUNNELS = {("vxlan", "vxlan.calico"): "vxlan", ("ipip", "tunl0"): "ipip"}
 """The encapsulation of Calico's tunnel interfaces, by (link kind, name)."""

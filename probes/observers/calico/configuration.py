@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.facts import BgpPeering, Gap, MeshConfiguration, MeshIdentity, NodeOverride
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.observers.dns.resolution import observe_forwards
-from probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import BgpPeering, Gap, MeshConfiguration, MeshIdentity, NodeOverride
+from meshproof.probes.observers.dns.resolution import observe_forwards
+from meshproof.probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_AS = 64512
 AS_ANNOTATION = "projectcalico.org/ASNumber"

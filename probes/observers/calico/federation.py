@@ -17,10 +17,10 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.cidr import covers
-from analysis.core.formatting import format_list
-from analysis.core.plan import Plan, mesh_name
-from analysis.facts import (
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError, suppress_status
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
     CredentialKind,
@@ -31,17 +31,17 @@ from analysis.facts import (
     RemoteCluster,
     RemoteClusterConfig,
 )
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError, suppress_status
-from probes.observers.calico.services import FEDERATED, observe_services
-from probes.observers.control_plane.global_service import (
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Plan, mesh_name
+from meshproof.probes.observers.calico.services import FEDERATED, observe_services
+from meshproof.probes.observers.control_plane.global_service import (
     GlobalTestService,
     create_global_service,
     delete_global_service,
     probe_global_service,
 )
-from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
-from probes.observers.tls.handshakes import (
+from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
+from meshproof.probes.observers.tls.handshakes import (
     TlsTarget,
     classify_handshake,
     load_certificates,
@@ -50,11 +50,11 @@ from probes.observers.tls.handshakes import (
     tls_operation,
     verify_certificate,
 )
-from probes.runtime.agent_client import AgentRun, run_agent
-from probes.runtime.calico_api import calico_group, calico_objects
-from probes.runtime.mesh import Mesh, concurrently
-from probes.runtime.permissions import CALICO_NAMESPACES
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.agent_client import AgentRun, run_agent
+from meshproof.probes.runtime.calico_api import calico_group, calico_objects
+from meshproof.probes.runtime.mesh import Mesh, concurrently
+from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 API_SERVER_PORT = 6443
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"

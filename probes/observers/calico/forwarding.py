@@ -9,17 +9,17 @@ from functools import cache
 from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from typing import Any
 
-from analysis.core.formatting import NodeKey
-from analysis.facts import FilterSet, Forwarding, Gap
-from analysis.facts.forwarding import CALICO_BPF_HOSTS
-from analysis.facts.shared_rows import Rows
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.observers.routing.kernel import observe_kernels
-from probes.runtime.calico_api import CONTAINER, calico_node_pods
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
-from probes.runtime.tables import Buckets, SharedTable, collect_rows, reducing_command
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import FilterSet, Forwarding, Gap
+from meshproof.model.facts.forwarding import CALICO_BPF_HOSTS
+from meshproof.model.facts.shared_rows import Rows
+from meshproof.model.formatting import NodeKey
+from meshproof.probes.observers.routing.kernel import observe_kernels
+from meshproof.probes.runtime.calico_api import CONTAINER, calico_node_pods
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows, reducing_command
 
 SET_PREFIX = "cali40"
 _BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && calico-node -bpf routes dump'

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.formatting import NodeKey
-from analysis.core.plan import BgpTopology
-from analysis.facts import BgpSession, Gap, RibRoute, Routing
-from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ExecFailed, PodGone, ProbeError
-from probes.runtime.calico_api import CONTAINER, calico_node_pods
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from probes.runtime.tables import LINE_BREAK, Buckets, SharedTable, collect_rows, reducing_command
+from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ExecFailed, PodGone, ProbeError
+from meshproof.model.facts import BgpSession, Gap, RibRoute, Routing
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import BgpTopology
+from meshproof.probes.runtime.calico_api import CONTAINER, calico_node_pods
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.tables import LINE_BREAK, Buckets, SharedTable, collect_rows, reducing_command
 
 SEPARATOR = "--- routes ---"
 _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"

@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 
-from analysis.core.plan import mesh_name
-from analysis.facts import Gap, GlobalService
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.observers.control_plane.global_service import GlobalServiceKind
-from probes.runtime.deploy import OWNED, ipv4_of
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, GlobalService
+from meshproof.model.plan import mesh_name
+from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
+from meshproof.probes.runtime.deploy import OWNED, ipv4_of
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 SELECTOR = "federation.tigera.io/serviceSelector"
 BACKING_LABEL = "meshproof/federated-as"

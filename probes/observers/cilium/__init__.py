@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from probes.observers.cilium.addressing import observe_addressing
-from probes.observers.cilium.components import observe_components
-from probes.observers.cilium.configuration import observe_configuration
-from probes.observers.cilium.federation import observe_federation
-from probes.observers.cilium.forwarding import observe_forwarding
-from probes.observers.observer import Observer
+from meshproof.probes.observers.cilium.addressing import observe_addressing
+from meshproof.probes.observers.cilium.components import observe_components
+from meshproof.probes.observers.cilium.configuration import observe_configuration
+from meshproof.probes.observers.cilium.federation import observe_federation
+from meshproof.probes.observers.cilium.forwarding import observe_forwarding
+from meshproof.probes.observers.observer import Observer
 
 OBSERVERS: Mapping[str, Observer] = MappingProxyType(
     {

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.cidr import parse_ipv4
-from analysis.core.plan import RegionPlan
-from analysis.facts import Addressing, AddressPool, Gap, IpamBlock
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.observers.cilium.api import cilium_objects, config_map
-from probes.observers.observer import merge_facts
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CILIUM_CONFIG
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import parse_ipv4
+from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
+from meshproof.model.plan import RegionPlan
+from meshproof.probes.observers.cilium.api import cilium_objects, config_map
+from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 POOL_KEY, SIZE_KEY = "cluster-pool-ipv4-cidr", "cluster-pool-ipv4-mask-size"
 DEFAULT_BLOCK_SIZE = 24

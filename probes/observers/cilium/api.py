@@ -13,14 +13,14 @@ from ipaddress import IPv4Address
 from itertools import chain
 from typing import Any, TypeVar, cast
 
-from analysis.facts import Gap
-from analysis.parsers.cilium import CiliumParseError, without_logs
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
-from probes.runtime.cilium_api import AGENT_SELECTOR, cilium_namespace, namespace_of_agents
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CILIUM_GROUP
-from probes.runtime.tables import LINE_BREAK, SharedTable, reducing_command
+from meshproof.analysis.parsers.cilium import CiliumParseError, without_logs
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
+from meshproof.model.facts import Gap
+from meshproof.probes.runtime.cilium_api import AGENT_SELECTOR, cilium_namespace, namespace_of_agents
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import CILIUM_GROUP
+from meshproof.probes.runtime.tables import LINE_BREAK, SharedTable, reducing_command
 
 CONTAINER = "cilium-agent"
 TIMED_OUT = 124
@@ -97,7 +97,7 @@ sed -e :join -e '$!N' -e 's/\n\(  [] }}]\)/{LINE_BREAK}\1/' -e 't join' -e P -e 
 
 @dataclass(frozen=True)
 class Table:
-    """A command whose output grows with the mesh and is nearly the same in all agents; see `probes.runtime.tables`.
+    """A command whose output grows with the mesh and is nearly the same in all agents; see runtime/tables.py.
 
     Attributes:
         rows: a shell pipeline that prints a line per row; by default per member of the CLI's indented JSON.

@@ -6,19 +6,19 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from analysis.facts import Component, Components, Datapath, Gap, NetworkDevice
-from analysis.parsers.cilium import AgentStatus, parse_status
-from analysis.parsers.images import image_tag
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.cilium.addressing import encapsulation_of
-from probes.observers.cilium.api import AgentPod, all_agents, config_map, query_agents
-from probes.observers.control_plane.workloads import observe_workload
-from probes.observers.routing.kernel import NO_TABLE, observe_kernels
-from probes.runtime.cilium_api import cilium_namespace
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.analysis.parsers.cilium import AgentStatus, parse_status
+from meshproof.analysis.parsers.images import image_tag
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Component, Components, Datapath, Gap, NetworkDevice
+from meshproof.probes.observers.cilium.addressing import encapsulation_of
+from meshproof.probes.observers.cilium.api import AgentPod, all_agents, config_map, query_agents
+from meshproof.probes.observers.control_plane.workloads import observe_workload
+from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
+from meshproof.probes.runtime.cilium_api import cilium_namespace
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
 WORKLOADS = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))

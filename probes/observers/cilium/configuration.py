@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from analysis.facts import Gap, MeshConfiguration, MeshIdentity
-from analysis.parsers.cilium import AgentStatus, parse_status
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.cilium.api import config_map, list_agents, query_agent
-from probes.observers.dns.resolution import observe_forwards
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CILIUM_CONFIG
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.analysis.parsers.cilium import AgentStatus, parse_status
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, MeshConfiguration, MeshIdentity
+from meshproof.probes.observers.cilium.api import config_map, list_agents, query_agent
+from meshproof.probes.observers.dns.resolution import observe_forwards
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
 MAX_AGENTS_QUERIED = 3

@@ -14,13 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import TypeVar
 
-from analysis.core.plan import Plan, mesh_name
-from analysis.facts import Federation, Gap, IdentityCount, KnownNode, NodeHealth, RemoteCluster
-from analysis.facts.shared_rows import (
-    RowCollector,
-    distinct_rows,
-)
-from analysis.parsers.cilium import (
+from meshproof.analysis.parsers.cilium import (
     IDENTITY_BITS,
     ListedIdentity,
     ListedNode,
@@ -29,9 +23,15 @@ from analysis.parsers.cilium import (
     parse_nodes,
     parse_status,
 )
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.cilium.api import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Federation, Gap, IdentityCount, KnownNode, NodeHealth, RemoteCluster
+from meshproof.model.facts.shared_rows import (
+    RowCollector,
+    distinct_rows,
+)
+from meshproof.model.plan import Plan, mesh_name
+from meshproof.probes.observers.cilium.api import (
     NODE_LIST,
     AgentPod,
     CliOutput,
@@ -41,20 +41,26 @@ from probes.observers.cilium.api import (
     query_agent,
     query_agents,
 )
-from probes.observers.cilium.health import HEALTH_COMMANDS, HealthSample, await_current, read_sample, success_ages
-from probes.observers.cilium.identities import Listings, missing_identities
-from probes.observers.cilium.kvstore import observe_kvstores
-from probes.observers.cilium.kvstoremesh import observe_kvstore_clients, troubleshoot
-from probes.observers.cilium.services import GLOBAL, observe_services
-from probes.observers.cilium.settings import READ_SETTINGS, KvstoreConfig, read_files, read_settings
-from probes.observers.control_plane.global_service import (
+from meshproof.probes.observers.cilium.health import (
+    HEALTH_COMMANDS,
+    HealthSample,
+    await_current,
+    read_sample,
+    success_ages,
+)
+from meshproof.probes.observers.cilium.identities import Listings, missing_identities
+from meshproof.probes.observers.cilium.kvstore import observe_kvstores
+from meshproof.probes.observers.cilium.kvstoremesh import observe_kvstore_clients, troubleshoot
+from meshproof.probes.observers.cilium.services import GLOBAL, observe_services
+from meshproof.probes.observers.cilium.settings import READ_SETTINGS, KvstoreConfig, read_files, read_settings
+from meshproof.probes.observers.control_plane.global_service import (
     GlobalTestService,
     create_global_service,
     delete_global_service,
     probe_global_service,
 )
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 T = TypeVar("T")
 

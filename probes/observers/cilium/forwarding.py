@@ -13,18 +13,18 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.cidr import PrefixTable, covers
-from analysis.core.plan import Encapsulation, Plan
-from analysis.facts import FibRoute, Forwarding, Gap
-from analysis.facts.forwarding import FROM_CILIUM_MAPS
-from analysis.facts.shared_rows import (
+from meshproof.analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import PrefixTable, covers
+from meshproof.model.facts import FibRoute, Forwarding, Gap
+from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
+from meshproof.model.facts.shared_rows import (
     RowCollector,
     node_tables,
 )
-from analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.cilium.api import (
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.probes.observers.cilium.api import (
     NODE_LIST,
     AgentPod,
     CliOutput,
@@ -34,9 +34,9 @@ from probes.observers.cilium.api import (
     query_agent,
     query_agents,
 )
-from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 HOST_DEVICE = "cilium_host"
 TUNNEL_DEVICES = {Encapsulation.VXLAN: "cilium_vxlan", Encapsulation.GENEVE: "cilium_geneve"}

@@ -12,12 +12,12 @@ from datetime import UTC, datetime, timedelta
 
 from tenacity import wait_exponential
 
-from analysis.facts import NodeHealth
-from analysis.parsers.cilium import CiliumParseError, HealthReport, ProbedNode, parse_health
-from kube.errors import ProbeError
-from probes.observers.cilium.api import AgentPod, CliOutput, query_agents
-from probes.runtime.mesh import Mesh
-from probes.runtime.polling import poll
+from meshproof.analysis.parsers.cilium import CiliumParseError, HealthReport, ProbedNode, parse_health
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import NodeHealth
+from meshproof.probes.observers.cilium.api import AgentPod, CliOutput, query_agents
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.polling import poll
 
 HEALTH_COMMANDS = {"clock": "date +%s", "health": "cilium-health status -o json"}
 """Ages are computed with the node's clock, so that they do not depend on the local one."""

@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias
 
-from analysis.core.formatting import NodeKey
-from analysis.core.plan import Plan, mesh_name
-from analysis.parsers.cilium import ListedIdentity
-from probes.runtime.polling import poll
+from meshproof.analysis.parsers.cilium import ListedIdentity
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import Plan, mesh_name
+from meshproof.probes.runtime.polling import poll
 
 Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]
 """The output of `cilium-dbg identity list`, by the agent's region and node."""

@@ -16,9 +16,11 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.cidr import covers
-from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
-from analysis.facts import (
+from meshproof.analysis.parsers.cilium import KvstoreEntries, count_kvstore_entries, without_logs
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
     CredentialKind,
@@ -28,14 +30,12 @@ from analysis.facts import (
     Gap,
     ProbeOutcome,
 )
-from analysis.parsers.cilium import KvstoreEntries, count_kvstore_entries, without_logs
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput, query_agent
-from probes.observers.cilium.settings import KvstoreConfig
-from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
-from probes.observers.observer import merge_facts
-from probes.observers.tls.handshakes import (
+from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
+from meshproof.probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput, query_agent
+from meshproof.probes.observers.cilium.settings import KvstoreConfig
+from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
+from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.tls.handshakes import (
     ClientCredential,
     TlsTarget,
     classify_handshake,
@@ -45,9 +45,9 @@ from probes.observers.tls.handshakes import (
     tls_operation,
     verify_certificate,
 )
-from probes.runtime.agent_client import run_operation
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 COMMAND_TIMEOUT_S = 8
 UNAUTHORIZED = (CredentialKind.NONE, CredentialKind.UNTRUSTED, CredentialKind.PLAINTEXT)

@@ -16,16 +16,16 @@ from ipaddress import IPv4Address
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import Certificate
 
-from analysis.core.plan import mesh_name
-from analysis.facts import Gap, RemoteClusterConfig
-from analysis.parsers.cilium import RemoteStatus, parse_remotes
-from analysis.parsers.kvstoremesh import TroubleshootReport, parse_troubleshoot
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.observers.cilium.api import CliOutput, cilium_pods
-from probes.observers.cilium.settings import CONFIG_DIR, KvstoreConfig, host_aliases, resolve_endpoint
-from probes.observers.tls.handshakes import fingerprint, load_certificates
-from probes.runtime.mesh import Mesh
+from meshproof.analysis.parsers.cilium import RemoteStatus, parse_remotes
+from meshproof.analysis.parsers.kvstoremesh import TroubleshootReport, parse_troubleshoot
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, RemoteClusterConfig
+from meshproof.model.plan import mesh_name
+from meshproof.probes.observers.cilium.api import CliOutput, cilium_pods
+from meshproof.probes.observers.cilium.settings import CONFIG_DIR, KvstoreConfig, host_aliases, resolve_endpoint
+from meshproof.probes.observers.tls.handshakes import fingerprint, load_certificates
+from meshproof.probes.runtime.mesh import Mesh
 
 SELECTOR = "k8s-app=clustermesh-apiserver"
 CONTAINER = "kvstoremesh"

@@ -8,19 +8,19 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.cidr import PrefixTable
-from analysis.core.plan import mesh_name
-from analysis.facts import Gap, GlobalService, KnownNode
-from analysis.parsers.cilium import ListedService, parse_services
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.observers.cilium.addressing import POD_CIDR_MODES, ipam_mode
-from probes.observers.cilium.api import AgentPod, config_map, find_agent, query_agent
-from probes.observers.control_plane.global_service import GlobalServiceKind
-from probes.runtime.deploy import OWNED
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CILIUM_CONFIG
-from probes.runtime.probe_pods import ProbePod
+from meshproof.analysis.parsers.cilium import ListedService, parse_services
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import PrefixTable
+from meshproof.model.facts import Gap, GlobalService, KnownNode
+from meshproof.model.plan import mesh_name
+from meshproof.probes.observers.cilium.addressing import POD_CIDR_MODES, ipam_mode
+from meshproof.probes.observers.cilium.api import AgentPod, config_map, find_agent, query_agent
+from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
+from meshproof.probes.runtime.deploy import OWNED
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 SERVICES = {"services": '"$cilium" service list -o json'}
 GLOBAL_ANNOTATIONS = ("service.cilium.io/global", "io.cilium/global-service")

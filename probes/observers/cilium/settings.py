@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from analysis.core.cidr import parse_ipv4
-from analysis.facts import RemoteClusterConfig
-from analysis.parsers.cilium import CiliumParseError
-from kube.cluster import KubeObject
-from probes.observers.cilium.api import AgentPod
-from probes.observers.tls.handshakes import fingerprint, load_certificates
+from meshproof.analysis.parsers.cilium import CiliumParseError
+from meshproof.kube.cluster import KubeObject
+from meshproof.model.cidr import parse_ipv4
+from meshproof.model.facts import RemoteClusterConfig
+from meshproof.probes.observers.cilium.api import AgentPod
+from meshproof.probes.observers.tls.handshakes import fingerprint, load_certificates
 
 CONFIG_DIR = "/var/lib/cilium/clustermesh"
 READ_SETTINGS = (

@@ -13,16 +13,16 @@ from typing import Any
 
 from tenacity import wait_exponential
 
-from analysis.control_plane.global_services import ready_remotes
-from analysis.core.plan import Cni, mesh_name
-from analysis.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ProbeError
-from probes.runtime.agent_client import column, run_operation
-from probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
-from probes.runtime.mesh import Mesh
-from probes.runtime.polling import poll
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.analysis.control_plane.global_services import ready_remotes
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
+from meshproof.model.plan import Cni, mesh_name
+from meshproof.probes.runtime.agent_client import column, run_operation
+from meshproof.probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 PART = "balance"
 """The field of `Federation` that gaps refer to."""

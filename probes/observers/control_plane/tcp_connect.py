@@ -7,19 +7,19 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.fleet import Capability
-from analysis.core.formatting import NodeKey
-from analysis.core.sampling import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import DatastoreProbe, Gap, ProbeOutcome
+from meshproof.model.fleet import Capability
+from meshproof.model.formatting import NodeKey
+from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
     select_pairs,
 )
-from analysis.facts import DatastoreProbe, Gap, ProbeOutcome
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.runtime.agent_client import column, run_operation
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.agent_client import column, run_operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CONNECT_TIMEOUT_S = 3.0
 PARTS = ("connects",)

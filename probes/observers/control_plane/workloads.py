@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from analysis.facts import Component
-from analysis.parsers.images import image_tag
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError
+from meshproof.analysis.parsers.images import image_tag
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError
+from meshproof.model.facts import Component
 
 
 def observe_workload(cluster: Cluster, namespace: str, plural: str, name: str) -> Component:

@@ -8,14 +8,14 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from ipaddress import IPv4Address
 
-from analysis.core.cidr import cluster_ipv4
-from analysis.core.plan import CLUSTER_DOMAIN, DnsPlan
-from analysis.facts import DnsConfiguration
-from analysis.parsers.corefile import normalize_dns_name
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError, ProbeError
-from probes.observers.dns.service import DNS_PORT
-from probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.analysis.parsers.corefile import normalize_dns_name
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.model.cidr import cluster_ipv4
+from meshproof.model.facts import DnsConfiguration
+from meshproof.model.plan import CLUSTER_DOMAIN, DnsPlan
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 
 DEFAULT_SELECTOR = {"k8s-app": "kube-dns"}
 

@@ -14,14 +14,17 @@ from ipaddress import IPv4Address
 from itertools import product
 from typing import Any
 
-from analysis.core.cidr import cluster_ipv4, parse_ipv4
-from analysis.core.fleet import Capability, VantageKind
-from analysis.core.plan import Plan
-from analysis.dns.config import namespace_of, zone_of
-from analysis.dns.coredns import RELOAD_S, reload_interval, zone_forwards
-from analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward
-from analysis.dns.zones import headless_name, shared_zone, zone_namespace
-from analysis.facts import (
+from meshproof.analysis.dns.config import namespace_of, zone_of
+from meshproof.analysis.dns.coredns import RELOAD_S, reload_interval, zone_forwards
+from meshproof.analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward
+from meshproof.analysis.dns.zones import headless_name, shared_zone, zone_namespace
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.parsers.images import image_tag
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import is_member
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import cluster_ipv4, parse_ipv4
+from meshproof.model.facts import (
     CloudNetworks,
     DatabasePodDns,
     DatabaseService,
@@ -39,13 +42,10 @@ from analysis.facts import (
     SampleKind,
     ServiceSample,
 )
-from analysis.facts.repetition import Repetition
-from analysis.formation.members import database_of
-from analysis.parsers.images import image_tag
-from kube.cluster import Cluster, KubeObject
-from kube.database import is_member
-from kube.errors import ProbeError
-from probes.observers.dns.discovery import (
+from meshproof.model.facts.repetition import Repetition
+from meshproof.model.fleet import Capability, VantageKind
+from meshproof.model.plan import Plan
+from meshproof.probes.observers.dns.discovery import (
     ClusterDns,
     find_cluster_dns,
     find_node_cache,
@@ -54,16 +54,16 @@ from probes.observers.dns.discovery import (
     read_mounted_configuration,
     server_container,
 )
-from probes.observers.dns.service import DNS_PORT
-from probes.observers.inventory import read_node
-from probes.observers.load_balancers import balancer_addresses
-from probes.observers.service_samples import ServicePath, sample_services
-from probes.observers.underlay.nodes import public_nodes
-from probes.runtime.agent_client import run_operation
-from probes.runtime.deploy import ipv4_of, is_ready
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
-from probes.runtime.vantage_point import list_vantage_points, run_agent_at
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.observers.inventory import read_node
+from meshproof.probes.observers.load_balancers import balancer_addresses
+from meshproof.probes.observers.service_samples import ServicePath, sample_services
+from meshproof.probes.observers.underlay.nodes import public_nodes
+from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
 TIMEOUT_S = 3.0
 TRIES = 2

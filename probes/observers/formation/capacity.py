@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from math import ceil
 from typing import Any
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import NodeCapacity
-from kube.cluster import Cluster, KubeObject
-from kube.database import (
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import (
     select_database_pods,
 )
-from probes.quantity import parse_quantity
+from meshproof.model.facts import NodeCapacity
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.quantity import parse_quantity
 
 CPU, MEMORY = "cpu", "memory"
 TERMINAL_PHASES = ("Succeeded", "Failed")

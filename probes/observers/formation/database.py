@@ -8,23 +8,23 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from analysis.core.verdict import UNOBSERVED
-from analysis.facts import COCKROACHDB, CrossRegionRead, Database, Gap
-from analysis.formation.members import database_of, member_of
-from analysis.parsers.cockroach import CLUSTER_NAME, expanded_start, try_parse_start
-from kube.database import (
+from meshproof.analysis.formation.members import database_of, member_of
+from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, expanded_start, try_parse_start
+from meshproof.kube.database import (
     certificate_folder,
     database_container,
     select_database_pods,
 )
-from kube.errors import ExecFailed, ProbeError
-from probes.database import large_rows
-from probes.database.factory import member_cache, open_database
-from probes.database.tunnel import Tunnels
-from probes.observers.formation.workloads import read_pod
-from probes.observers.tls.secrets import read_ca_bundle
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.kube.errors import ExecFailed, ProbeError
+from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
+from meshproof.model.verdict import UNOBSERVED
+from meshproof.probes.database import large_rows
+from meshproof.probes.database.factory import member_cache, open_database
+from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.observers.formation.workloads import read_pod
+from meshproof.probes.observers.tls.secrets import read_ca_bundle
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
 def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
@@ -75,8 +75,8 @@ def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) 
 
 def observe_without_login(mesh: Mesh, tunnels: Tunnels) -> Database:
     """Collect health and range counts from the HTTP port, trusting the cluster's own CA. Raises ProbeError."""
-    from probes.database.cockroachdb import adapter, console
-    from probes.database.postgresql import patroni
+    from meshproof.probes.database.cockroachdb import adapter, console
+    from meshproof.probes.database.postgresql import patroni
 
     plan, members = database_of(mesh.fleet.plan), member_cache(mesh)
     members.refresh()
@@ -98,7 +98,7 @@ def probe_second_init(mesh: Mesh, facts: Database) -> Database:
 
     No other pod is ever used: one that has not joined would accept the command and form a second cluster.
     """
-    from probes.database.cockroachdb.init import ClientContainer, find_client_containers, try_init
+    from meshproof.probes.database.cockroachdb.init import ClientContainer, find_client_containers, try_init
 
     plan, database = mesh.fleet.plan, database_of(mesh.fleet.plan)
     live = (member_of(plan, node) for node in facts.nodes if node.live)

@@ -6,11 +6,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import COCKROACHDB, POSTGRESQL
-from analysis.parsers.cockroach import PROGRAM, STARTS, StartCommand, try_parse_start
-from kube.cluster import Cluster, KubeObject
-from kube.database import (
+from meshproof.analysis.parsers.cockroach import PROGRAM, STARTS, StartCommand, try_parse_start
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import (
     STATEFUL_SET,
     certificate_folder,
     command_of,
@@ -19,8 +17,10 @@ from kube.database import (
     select_database_pods,
     service_selects,
 )
-from kube.errors import suppress_status
-from probes.observers.formation.workloads import account_of
+from meshproof.kube.errors import suppress_status
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.observers.formation.workloads import account_of
 
 
 def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:

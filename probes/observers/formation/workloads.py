@@ -9,8 +9,18 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.parsers.cockroach import expand_variables, join_variables
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import (
+    command_of,
+    database_container,
+    list_database_pods,
+    select_database_pods,
+    service_selects,
+)
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import (
     BindingSubject,
     DatabasePod,
     DisruptionBudget,
@@ -21,22 +31,12 @@ from analysis.facts import (
     VolumeClaim,
     Workloads,
 )
-from analysis.formation.members import database_of
-from analysis.parsers.cockroach import expand_variables, join_variables
-from kube.cluster import Cluster, KubeObject
-from kube.database import (
-    command_of,
-    database_container,
-    list_database_pods,
-    select_database_pods,
-    service_selects,
-)
-from kube.errors import ProbeError
-from probes.observers.formation.capacity import CPU, MEMORY, parse_bytes, pod_requests, read_node_capacities
-from probes.observers.observer import merge_facts
-from probes.runtime.deploy import is_ready
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.observers.formation.capacity import CPU, MEMORY, parse_bytes, pod_requests, read_node_capacities
+from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.runtime.deploy import is_ready
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
 DEFAULT_CLASS = (

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, TypeAlias
 
-from analysis.core.plan import Encryption
-from analysis.facts import CapturedPacket
-from probes.observers.mtu.crafted_packets import DISCARD_PORT, ETHERTYPE_IPV4, IP_IN_IP, UDP
+from meshproof.model.facts import CapturedPacket
+from meshproof.model.plan import Encryption
+from meshproof.probes.observers.mtu.crafted_packets import DISCARD_PORT, ETHERTYPE_IPV4, IP_IN_IP, UDP
 
 BpfProgram: TypeAlias = list[list[int]]
 """Classic BPF instructions as [opcode, jt, jf, k]."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from ipaddress import IPv4Address
 
-from analysis.core.plan import Encapsulation
+from meshproof.model.plan import Encapsulation
 
 IP_IN_IP, UDP = 4, 17
 ETHERTYPE_IPV4 = 0x0800

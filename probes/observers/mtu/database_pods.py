@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from analysis.core.fleet import Capability
-from analysis.facts import Gap, NodePair, PayloadAttempt, PayloadExchange
-from analysis.facts.mtu import DatabasePodMtu
-from analysis.formation.members import database_of
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.database_pods import MemberPod, list_members
-from probes.observers.reachability.database import AGENT_TIMEOUT, TIMEOUT_S, payload_request
-from probes.runtime.agent_client import run_operation
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, NodePair, PayloadAttempt, PayloadExchange
+from meshproof.model.facts.mtu import DatabasePodMtu
+from meshproof.model.fleet import Capability
+from meshproof.probes.observers.database_pods import MemberPod, list_members
+from meshproof.probes.observers.reachability.database import AGENT_TIMEOUT, TIMEOUT_S, payload_request
+from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 PARTS = ("database_pods",)
 

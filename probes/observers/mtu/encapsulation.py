@@ -22,14 +22,10 @@ from ipaddress import IPv4Address
 from itertools import combinations
 from typing import Any, TypeAlias
 
-from analysis.core.cidr import covers
-from analysis.core.fleet import Capability, Fleet, VantageKind, VantagePoint
-from analysis.core.plan import Encapsulation, Encryption
-from analysis.core.sampling import (
-    choose_sample,
-    select_pairs,
-)
-from analysis.facts import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
     Capture,
     CapturedPacket,
     CraftedTunnelPacket,
@@ -41,18 +37,22 @@ from analysis.facts import (
     ProbeOutcome,
     TunnelInterface,
 )
-from analysis.facts.encapsulation import EncryptionCapture
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.inventory import read_node
-from probes.observers.mtu.capture import capture_filter, ciphertext_filter, dissect, encode_pcap
-from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
-from probes.observers.routing.kernel import READ_DEVICES
-from probes.observers.underlay.nodes import public_nodes
-from probes.runtime.agent_client import Operation, column, run_probe
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
-from probes.runtime.vantage_point import list_vantage_points, run_agent_at
+from meshproof.model.facts.encapsulation import EncryptionCapture
+from meshproof.model.fleet import Capability, Fleet, VantageKind, VantagePoint
+from meshproof.model.plan import Encapsulation, Encryption
+from meshproof.model.sampling import (
+    choose_sample,
+    select_pairs,
+)
+from meshproof.probes.observers.inventory import read_node
+from meshproof.probes.observers.mtu.capture import capture_filter, ciphertext_filter, dissect, encode_pcap
+from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
+from meshproof.probes.observers.routing.kernel import READ_DEVICES
+from meshproof.probes.observers.underlay.nodes import public_nodes
+from meshproof.probes.runtime.agent_client import Operation, column, run_probe
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
 MAX_PAIRS = 400
 """Target number of marked probes. In a larger mesh, the sample still includes every node."""

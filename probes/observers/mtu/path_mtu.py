@@ -8,18 +8,18 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.sampling import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
+from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
     remote_targets,
 )
-from analysis.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.mtu.database_pods import observe_database_pods
-from probes.runtime.agent_client import AgentRun, run_agent
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+from meshproof.probes.observers.mtu.database_pods import observe_database_pods
+from meshproof.probes.runtime.agent_client import AgentRun, run_agent
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 MIN_PACKET_BYTES = 512
 """Lower bound of the search, in bytes. Loss at this size is not an MTU problem."""

@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus
 from typing import Any
 
-from analysis.facts import Admission, Gap, Policies, PolicyObject
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import OTHER_POLICIES
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError
+from meshproof.model.facts import Admission, Gap, Policies, PolicyObject
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import OTHER_POLICIES
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 _RESOURCES = {

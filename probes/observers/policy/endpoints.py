@@ -8,25 +8,25 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 
-from analysis.core.cidr import cluster_ipv4
-from analysis.core.fleet import Capability
-from analysis.core.plan import DATABASE, PolicyPlan
-from analysis.facts import Gap, Participant, PeerKind
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.policy.flows import FlowEndpoint
-from probes.observers.policy.pods import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import cluster_ipv4
+from meshproof.model.facts import Gap, Participant, PeerKind
+from meshproof.model.fleet import Capability
+from meshproof.model.plan import DATABASE, PolicyPlan
+from meshproof.probes.observers.policy.flows import FlowEndpoint
+from meshproof.probes.observers.policy.pods import (
     LISTENER_SUFFIX,
     PolicyPod,
     PolicyPodSet,
     unprivileged_ports,
 )
-from probes.runtime.agent_client import run_probe
-from probes.runtime.deploy import ipv4_of, ipv6_of
-from probes.runtime.listeners import start_port_listeners
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
-from probes.runtime.workloads import role_pods, sending_roles
+from meshproof.probes.runtime.agent_client import run_probe
+from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
+from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.workloads import role_pods, sending_roles
 
 SCAN_SUFFIX = "sweep"
 """Appended to the pod name to form the agent's name for the listeners of the port scan."""

@@ -9,23 +9,23 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from analysis.core.fleet import Capability
-from analysis.facts import Enforcement, Gap, PeerKind
-from analysis.facts.policy import TEST_PODS_UNUSED
-from analysis.policy.judges.predicted import PolicyPredictor
-from probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
-from probes.observers.policy.flows import await_flows, probe_flows, unsent
-from probes.observers.policy.ipv6 import merge_families, probe_ipv6
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.nodeport_bypass import probe_node_ports
-from probes.observers.policy.objects import read_policies
-from probes.observers.policy.pods import deployed_test_pods
-from probes.observers.policy.port_scan import SweepWidth, sweep_ports
-from probes.observers.policy.propagation import probe_propagation
-from probes.observers.policy.spoofing import probe_spoofing
-from probes.observers.policy.witnesses import probe_witnesses
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.model.facts import Enforcement, Gap, PeerKind
+from meshproof.model.facts.policy import TEST_PODS_UNUSED
+from meshproof.model.fleet import Capability
+from meshproof.probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
+from meshproof.probes.observers.policy.flows import await_flows, probe_flows, unsent
+from meshproof.probes.observers.policy.ipv6 import merge_families, probe_ipv6
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.nodeport_bypass import probe_node_ports
+from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.observers.policy.pods import deployed_test_pods
+from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
+from meshproof.probes.observers.policy.propagation import probe_propagation
+from meshproof.probes.observers.policy.spoofing import probe_spoofing
+from meshproof.probes.observers.policy.witnesses import probe_witnesses
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
 def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeAlias
 
-from analysis.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
-from analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.mesh import Mesh
-from probes.runtime.polling import poll
-from probes.runtime.probe_pods import ProbePod
+from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
+from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3
 """Covers one SYN retransmission, which the kernel sends after 1 s."""

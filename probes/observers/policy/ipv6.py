@@ -5,16 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from analysis.core.plan import Plan
-from analysis.facts import Enforcement, Gap
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.policy.endpoints import listening_in_database_pods, to_flow_endpoint
-from probes.observers.policy.flows import FlowEndpoint, probe_flows
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.pods import PolicyPod, listen_in_new_pod
-from probes.observers.policy.port_scan import SweepWidth, sweep_ports
-from probes.runtime.mesh import Mesh
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Enforcement, Gap
+from meshproof.model.plan import Plan
+from meshproof.probes.observers.policy.endpoints import listening_in_database_pods, to_flow_endpoint
+from meshproof.probes.observers.policy.flows import FlowEndpoint, probe_flows
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.pods import PolicyPod, listen_in_new_pod
+from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
+from meshproof.probes.runtime.mesh import Mesh
 
 
 def probe_ipv6(mesh: Mesh, ipv4: FlowMatrix) -> Enforcement:

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import permutations, product
 
-from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
-from analysis.facts import Participant, PeerKind, ProbeMode
-from probes.observers.dns.service import DNS_PORT
-from probes.observers.policy.flows import FlowEndpoint, FlowSpec
-from probes.observers.policy.pods import ports_to_probe, undeclared_port, unprivileged_ports
+from meshproof.model.facts import Participant, PeerKind, ProbeMode
+from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec
+from meshproof.probes.observers.policy.pods import ports_to_probe, undeclared_port, unprivileged_ports
 
 API_PORT = 443
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kube.cluster import Cluster, KubeObject
-from probes.runtime.deploy import owned_service
-from probes.runtime.probe_pods import ProbePod
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.probes.runtime.deploy import owned_service
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 POD_NAME_LABEL = "meshproof/pod"
 """A label whose value is unique to each test pod."""

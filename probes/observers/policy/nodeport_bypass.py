@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from analysis.core.plan import DATABASE
-from analysis.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
-from probes.observers.policy.flows import TIMEOUT_S, FlowSpec, TrialBatch, probe_flows, quick_probe
-from probes.observers.policy.matrix import FlowMatrix, first_of_each_region
-from probes.runtime.mesh import Mesh
+from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.model.plan import DATABASE
+from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowSpec, TrialBatch, probe_flows, quick_probe
+from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
+from meshproof.probes.runtime.mesh import Mesh
 
 CLOSED_NODE_PORTS = "closed-node-ports"
 """The gap part for unreachable NodePorts."""

@@ -14,9 +14,16 @@ from http import HTTPStatus
 from itertools import chain
 from typing import Any
 
-from analysis.core.cidr import cluster_ipv4
-from analysis.core.plan import Cni, DatabasePlan
-from analysis.facts import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.judges.labels import database_pods
+from meshproof.analysis.policy.model import Engine
+from meshproof.analysis.policy.read import AGENTS
+from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import is_member
+from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.model.cidr import cluster_ipv4
+from meshproof.model.facts import (
     Gap,
     LabelledAccount,
     LabelledNamespace,
@@ -25,25 +32,18 @@ from analysis.facts import (
     PolicyObject,
     PolicyService,
 )
-from analysis.formation.members import database_of
-from analysis.policy.judges.labels import database_pods
-from analysis.policy.model import Engine
-from analysis.policy.read import AGENTS
-from analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
-from kube.cluster import Cluster, KubeObject
-from kube.database import is_member
-from kube.errors import ApiError, ProbeError, suppress_status
-from probes.observers.cilium.api import cilium_objects, config_map
-from probes.observers.observer import merge_facts
-from probes.observers.policy.admission import dry_run_policies
-from probes.observers.policy.pods import TEST_POD_ROLE
-from probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
-from probes.observers.policy.removal import is_temporary
-from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects, served_groups
-from probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
-from probes.runtime.mesh import Mesh, concurrently
-from probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.model.plan import Cni, DatabasePlan
+from meshproof.probes.observers.cilium.api import cilium_objects, config_map
+from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.policy.admission import dry_run_policies
+from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
+from meshproof.probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
+from meshproof.probes.observers.policy.removal import is_temporary
+from meshproof.probes.runtime.calico_api import VERSIONS, calico_group, calico_objects, served_groups
+from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
+from meshproof.probes.runtime.mesh import Mesh, concurrently
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 BUILT_IN_KINDS = (
     ("networking.k8s.io/v1", "networkpolicies", "NetworkPolicy"),

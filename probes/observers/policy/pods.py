@@ -16,19 +16,19 @@ from functools import cache, partial
 from itertools import count
 from threading import Lock
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
-from analysis.facts import Gap, PeerKind
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError, ProbeError
-from kube.pods import with_settings
-from probes.observers.policy.node_ports import POD_NAME_LABEL, NodePorts, open_node_ports
-from probes.runtime import deploy
-from probes.runtime.listeners import start_port_listeners
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from probes.runtime.selectors import pod_selectors
-from probes.runtime.workloads import client_role
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.pods import with_settings
+from meshproof.model.facts import Gap, PeerKind
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
+from meshproof.probes.observers.policy.node_ports import POD_NAME_LABEL, NodePorts, open_node_ports
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.selectors import pod_selectors
+from meshproof.probes.runtime.workloads import client_role
 
 NODE_PORTS = "node-ports"
 """The gap part for NodePorts that could not be created."""

@@ -13,16 +13,16 @@ from enum import Enum
 from random import Random
 from typing import Any
 
-from analysis.core.plan import DATABASE
-from analysis.facts import Gap, PeerKind, PortSweep, ProbeOutcome
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.policy.endpoints import SCAN_SUFFIX
-from probes.observers.policy.flows import PASSED, FlowEndpoint
-from probes.observers.policy.matrix import FlowMatrix
-from probes.runtime.agent_client import Operation, column, run_agent
-from probes.runtime.listeners import start_port_listeners
-from probes.runtime.mesh import Mesh
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
+from meshproof.model.plan import DATABASE
+from meshproof.probes.observers.policy.endpoints import SCAN_SUFFIX
+from meshproof.probes.observers.policy.flows import PASSED, FlowEndpoint
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.runtime.agent_client import Operation, column, run_agent
+from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 1.2
 """Covers one SYN retransmission (after 1 s) for packets lost in the burst."""

@@ -13,14 +13,14 @@ from datetime import timedelta
 
 from tenacity import wait_fixed
 
-from analysis.core.plan import DATABASE
-from analysis.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.policy.endpoints import to_flow_endpoint
-from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.pods import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.model.plan import DATABASE
+from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.pods import (
     PolicyPod,
     PolicyPodSet,
     define_test_pod,
@@ -29,12 +29,12 @@ from probes.observers.policy.pods import (
     start_test_pods,
     undeclared_port,
 )
-from probes.runtime import deploy
-from probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
-from probes.runtime.mesh import Mesh
-from probes.runtime.polling import poll
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from probes.runtime.selectors import pod_selectors
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.selectors import pod_selectors
 
 HOLD_INTERVAL_S = 0.1
 MAX_HOLD = timedelta(seconds=60)

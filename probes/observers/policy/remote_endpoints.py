@@ -6,21 +6,21 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
 
-from analysis.core.cidr import overlaps
-from analysis.core.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
-from analysis.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
-from analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
-from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError, ProbeError
-from probes.observers.calico.federation import (
+from meshproof.analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.model.cidr import overlaps
+from meshproof.model.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
+from meshproof.model.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
+from meshproof.probes.observers.calico.federation import (
     NO_TYPHA,
     read_typha_connections,
     remote_configurations,
     resolve_cluster_name,
 )
-from probes.observers.cilium.api import AgentPod, CliOutput, all_agents, ipcache_lookup_command, query_agents
-from probes.runtime.calico_api import calico_group, calico_objects
-from probes.runtime.mesh import Mesh
+from meshproof.probes.observers.cilium.api import AgentPod, CliOutput, all_agents, ipcache_lookup_command, query_agents
+from meshproof.probes.runtime.calico_api import calico_group, calico_objects
+from meshproof.probes.runtime.mesh import Mesh
 
 
 def read_federation(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]:

@@ -10,19 +10,25 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from itertools import product
 
-from analysis.diagnosis.partition import Partitions
-from analysis.facts import PeerKind, PolicyRemoval, ProbeOutcome
-from analysis.formation.members import database_of
-from kube.cluster import KubeObject
-from kube.labels import OWNED
-from probes.observers.policy.endpoints import to_flow_endpoint
-from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
-from probes.observers.policy.node_ports import POD_NAME_LABEL
-from probes.observers.policy.pods import UNDECLARED_PORT, define_test_pod, delete_test_pods, pick_nodes, start_test_pods
-from probes.runtime import deploy
-from probes.runtime.mesh import Mesh
-from probes.runtime.polling import poll
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.labels import OWNED
+from meshproof.model.facts import PeerKind, PolicyRemoval, ProbeOutcome
+from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
+from meshproof.probes.observers.policy.node_ports import POD_NAME_LABEL
+from meshproof.probes.observers.policy.pods import (
+    UNDECLARED_PORT,
+    define_test_pod,
+    delete_test_pods,
+    pick_nodes,
+    start_test_pods,
+)
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CONTROL_PORT = deploy.TCP_PORT
 """The only TCP port that the temporary policy allows: the positive control of its denials."""

@@ -12,16 +12,16 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.core.plan import DATABASE
-from analysis.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.mtu.crafted_packets import build_udp_packet
-from probes.observers.policy.flows import FlowEndpoint, TrialBatch
-from probes.observers.policy.matrix import FlowMatrix, first_of_each_region
-from probes.observers.policy.pods import may_spoof
-from probes.runtime.agent_client import Operation, run_agent
-from probes.runtime.mesh import Mesh
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.model.plan import DATABASE
+from meshproof.probes.observers.mtu.crafted_packets import build_udp_packet
+from meshproof.probes.observers.policy.flows import FlowEndpoint, TrialBatch
+from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
+from meshproof.probes.observers.policy.pods import may_spoof
+from meshproof.probes.runtime.agent_client import Operation, run_agent
+from meshproof.probes.runtime.mesh import Mesh
 
 SPOOFING = "spoofing"
 """The gap part for a test that failed to run."""

@@ -8,19 +8,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from analysis.core.plan import DATABASE
-from analysis.facts import PeerKind, Policies, WitnessProbe
-from analysis.policy.judges.closed_world import evaluate_remainder, probe_addresses
-from analysis.policy.judges.observed import FlowResult, resolve_trials
-from analysis.policy.judges.predicted import endpoint_of
-from analysis.policy.model import Endpoint, World
-from analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
-from analysis.policy.remainder.search import ExcessFlows
-from kube.errors import ProbeError
-from probes.observers.policy.endpoints import to_flow_endpoint
-from probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.pods import (
+from meshproof.analysis.policy.judges.closed_world import evaluate_remainder, probe_addresses
+from meshproof.analysis.policy.judges.observed import FlowResult, resolve_trials
+from meshproof.analysis.policy.judges.predicted import endpoint_of
+from meshproof.analysis.policy.model import Endpoint, World
+from meshproof.analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
+from meshproof.analysis.policy.remainder.search import ExcessFlows
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import PeerKind, Policies, WitnessProbe
+from meshproof.model.plan import DATABASE
+from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.pods import (
     POD_TTL,
     UNDECLARED_PORT,
     PolicyPod,
@@ -29,9 +29,9 @@ from probes.observers.policy.pods import (
     pick_nodes,
     start_test_pods,
 )
-from probes.runtime.listeners import start_port_listeners
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 MAX_PODS = 6
 """Pods that one run creates for witnesses."""

@@ -12,9 +12,10 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from analysis.core.cidr import cluster_ipv4
-from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan
-from analysis.facts import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import cluster_ipv4
+from meshproof.model.facts import (
     COCKROACHDB,
     DatabasePorts,
     DatabaseRoutes,
@@ -26,14 +27,13 @@ from analysis.facts import (
     SampleKind,
     ServiceSample,
 )
-from analysis.formation.members import database_of
-from kube.errors import ProbeError
-from probes.observers.database_pods import MemberPod, list_members
-from probes.observers.reachability.pairs import PACKET_BYTES, PairProber
-from probes.observers.service_samples import ServicePath, sample_services
-from probes.runtime.agent_client import Operation
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan
+from meshproof.probes.observers.database_pods import MemberPod, list_members
+from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from meshproof.probes.observers.service_samples import ServicePath, sample_services
+from meshproof.probes.runtime.agent_client import Operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 REQUEST_BYTES = 9700
 """More than a jumbo frame, and less than PostgreSQL's limit for a StartupMessage."""

@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from datetime import timedelta
 
-from analysis.facts import Conntrack, ConntrackTable, Gap, IdleConnections, IdleSample, NodePair
-from analysis.reachability.node_pairs import plan_pairs
-from kube.errors import ProbeError
-from probes.observers.reachability.pairs import PairProber, Results
-from probes.runtime.agent_client import Operation, run_operation
-from probes.runtime.deploy import POD_TTL
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.analysis.reachability.node_pairs import plan_pairs
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Conntrack, ConntrackTable, Gap, IdleConnections, IdleSample, NodePair
+from meshproof.probes.observers.reachability.pairs import PairProber, Results
+from meshproof.probes.runtime.agent_client import Operation, run_operation
+from meshproof.probes.runtime.deploy import POD_TTL
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.5
 """Allows for four retransmissions of data, or two of a SYN."""

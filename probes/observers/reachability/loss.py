@@ -6,11 +6,11 @@ from collections import Counter
 from datetime import timedelta
 from math import ceil
 
-from analysis.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
-from probes.observers.reachability.pairs import PACKET_BYTES, PairProber
-from probes.runtime.agent_client import Operation, column
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.model.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
+from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from meshproof.probes.runtime.agent_client import Operation, column
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 FLOWS = 36
 """From each end. 72 flows miss one bad path in 16 with a probability of (15/16)^72, which is below 1%."""

@@ -9,19 +9,19 @@ from datetime import timedelta
 from ipaddress import ip_address
 from typing import Any
 
-from analysis.core.sampling import (
+from meshproof.analysis.reachability.sampling import choose_pairs
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import AgentHealth, Gap, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
+from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
 )
-from analysis.facts import AgentHealth, Gap, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
-from analysis.reachability.sampling import choose_pairs
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.deploy import POD_TTL
-from probes.runtime.listeners import start_port_listeners
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
+from meshproof.probes.runtime.deploy import POD_TTL
+from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.0
 """Allows for one SYN retransmission (after 1 s) or three datagrams."""

@@ -8,13 +8,13 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from analysis.facts import Gap, NodePair
-from analysis.reachability.node_pairs import affordable_pairs
-from kube.cluster import MAX_CONCURRENT_EXECS, Cluster
-from kube.errors import ProbeError
-from probes.runtime.agent_client import Operation, run_probe
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+from meshproof.analysis.reachability.node_pairs import affordable_pairs
+from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, NodePair
+from meshproof.probes.runtime.agent_client import Operation, run_probe
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 PACKET_BYTES = 120
 """A small packet with its tunnel headers."""

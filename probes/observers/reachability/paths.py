@@ -7,16 +7,16 @@ from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Address
 from typing import Any
 
-from analysis.core.cidr import parse_ipv4
-from analysis.core.plan import Plan
-from analysis.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.observers.dns.discovery import find_cluster_dns
-from probes.observers.dns.service import DNS_PORT
-from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import parse_ipv4
+from meshproof.model.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
+from meshproof.model.plan import Plan
+from meshproof.probes.observers.dns.discovery import find_cluster_dns
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
 TRIES = 3

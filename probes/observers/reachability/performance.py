@@ -9,14 +9,14 @@ from datetime import timedelta
 from statistics import median
 from typing import Any
 
-from analysis.core.plan import Budgets
-from analysis.core.statistics import percentile
-from analysis.facts import Gap, NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
-from analysis.reachability.performance import delayed_pairs, throughput_limits
-from probes.observers.reachability.pairs import PACKET_BYTES, PairProber
-from probes.runtime.agent_client import Operation, column
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.analysis.reachability.performance import delayed_pairs, throughput_limits
+from meshproof.model.facts import Gap, NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
+from meshproof.model.plan import Budgets
+from meshproof.model.statistics import percentile
+from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from meshproof.probes.runtime.agent_client import Operation, column
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 2.0
 HANDSHAKES = 16

@@ -8,15 +8,15 @@ from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from analysis.core.formatting import NodeKey
-from analysis.core.plan import Plan
-from analysis.facts import FibRoute, Forwarding, Gap, NetworkDevice
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from probes.runtime.agent_client import run_agent
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from probes.runtime.tables import Buckets, SharedTable, collect_rows
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import FibRoute, Forwarding, Gap, NetworkDevice
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import Plan
+from meshproof.probes.runtime.agent_client import run_agent
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows
 
 MAIN_TABLE = 254
 NO_TABLE = 0
@@ -66,7 +66,7 @@ def _read_node(
 
 
 def parse_route_rows(region: str, node: str, rows: str) -> Iterable[FibRoute]:
-    """Parse the lines of `probes.agent.routes.route_rows`."""
+    """Parse the lines of `meshproof.probes.agent.routes.route_rows`."""
     for prefix, routes in map(json.loads, rows.split()):
         for kind, protocol, metric, hops in routes:
             gateways, devices, kinds, onlink, endpoints = zip(*hops, strict=True) if hops else [()] * 5

@@ -16,19 +16,19 @@ from typing import Any, TypeAlias
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from analysis.core.fleet import DatabaseAccess
-from analysis.core.plan import DatabasePlan
-from analysis.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKind, PresentedChain
-from analysis.formation.members import database_of
-from kube.cluster import Cluster
-from kube.errors import ProbeError
-from kube.redaction import register
-from probes.observers.database_pods import MemberPod
-from probes.observers.tls.certificates import describe_certificates, forged_credential
-from probes.observers.tls.handshakes import HTTP2_PREFACE, HTTP2_SETTINGS, ClientCredential
-from probes.runtime.agent_client import run_operation
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.redaction import register
+from meshproof.model.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKind, PresentedChain
+from meshproof.model.fleet import DatabaseAccess
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.observers.database_pods import MemberPod
+from meshproof.probes.observers.tls.certificates import describe_certificates, forged_credential
+from meshproof.probes.observers.tls.handshakes import HTTP2_PREFACE, HTTP2_SETTINGS, ClientCredential
+from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 5.0
 EXEC_TIMEOUT = timedelta(seconds=45)

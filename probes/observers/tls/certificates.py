@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from analysis.facts import Certificate
-from probes.observers.tls.handshakes import ClientCredential, is_signed_by
+from meshproof.model.facts import Certificate
+from meshproof.probes.observers.tls.handshakes import ClientCredential, is_signed_by
 
 PRIVATE_KEY = "PRIVATE KEY-----"
 """The end of the PEM header of every private key type."""

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from probes.runtime.agent_client import Operation
+from meshproof.probes.runtime.agent_client import Operation
 
 TIMEOUT_S = 10.0
 ALERT_TIMEOUT_S = 0.7

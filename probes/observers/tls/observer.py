@@ -8,16 +8,16 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from analysis.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
-from analysis.formation.members import database_of
-from kube.errors import ProbeError
-from probes.observers.database_pods import MemberPod, list_members
-from probes.observers.tls.authentication import observe_authentication
-from probes.observers.tls.certificates import describe_certificates
-from probes.observers.tls.handshakes import load_certificates
-from probes.observers.tls.secrets import observe_files, observe_secrets, read_ca_bundle
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
+from meshproof.probes.observers.database_pods import MemberPod, list_members
+from meshproof.probes.observers.tls.authentication import observe_authentication
+from meshproof.probes.observers.tls.certificates import describe_certificates
+from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets, read_ca_bundle
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
 def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:

@@ -11,19 +11,19 @@ from collections.abc import Iterable, Sequence
 
 from cryptography import x509
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import Gap, MountedFile, SecretEntry
-from analysis.formation.members import database_of
-from kube.cluster import Cluster
-from kube.database import (
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.database import (
     list_database_pods,
     pod_secrets,
 )
-from kube.errors import ProbeError
-from probes.observers.database_pods import MemberPod, list_members
-from probes.observers.tls.certificates import PRIVATE_KEY, describe_certificates, key_fingerprint
-from probes.observers.tls.handshakes import load_certificates
-from probes.runtime.mesh import Mesh
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, MountedFile, SecretEntry
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.observers.database_pods import MemberPod, list_members
+from meshproof.probes.observers.tls.certificates import PRIVATE_KEY, describe_certificates, key_fingerprint
+from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.runtime.mesh import Mesh
 
 FILES_SCRIPT = r"""
 command -v stat > /dev/null || { echo "stat not found in the image" >&2; exit 3; }

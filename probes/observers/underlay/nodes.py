@@ -15,13 +15,10 @@ from ipaddress import IPv4Address
 from typing import Any
 from urllib.parse import urlsplit
 
-from analysis.core.fleet import VantageKind, VantagePoint
-from analysis.core.sampling import (
-    NodeSample,
-    choose_sample,
-    remote_targets,
-)
-from analysis.facts import (
+from meshproof.analysis.underlay.ports import PortPlan, PortProbeSpec, plan_port_probes
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ExecFailed, ProbeError
+from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
     ExternalPortProbe,
@@ -38,16 +35,19 @@ from analysis.facts import (
     Underlay,
     UnderlayPortProbe,
 )
-from analysis.underlay.ports import PortPlan, PortProbeSpec, plan_port_probes
-from kube.cluster import Cluster
-from kube.errors import ExecFailed, ProbeError
-from probes.observers.inventory import observe_inventory
-from probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
-from probes.runtime.agent_client import AgentRun, Operation, column, run_probe
-from probes.runtime.clocks import estimate_clock_offset
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from probes.runtime.vantage_point import connect_from_runner, list_vantage_points, run, run_agent_at, uses_ssh
+from meshproof.model.fleet import VantageKind, VantagePoint
+from meshproof.model.sampling import (
+    NodeSample,
+    choose_sample,
+    remote_targets,
+)
+from meshproof.probes.observers.inventory import observe_inventory
+from meshproof.probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
+from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_probe
+from meshproof.probes.runtime.clocks import estimate_clock_offset
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.vantage_point import connect_from_runner, list_vantage_points, run, run_agent_at, uses_ssh
 
 MAX_HOPS = 8
 """Exceeds the visible hop count between any two regions of a cloud."""

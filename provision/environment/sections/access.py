@@ -6,10 +6,10 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StrictBool
 
-from analysis.core.fleet import DEFAULT_FULL_MESH_LIMIT, DEFAULT_REQUEST_TIMEOUT, PodSettings
-from analysis.core.plan import DnsPlan
-from provision.environment.sections.section import Section
-from provision.environment.values import (
+from meshproof.model.fleet import DEFAULT_FULL_MESH_LIMIT, DEFAULT_REQUEST_TIMEOUT, PodSettings
+from meshproof.model.plan import DnsPlan
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import (
     Address,
     Command,
     Cpu,

@@ -6,8 +6,8 @@ from typing import Literal
 
 from pydantic import Field, StrictBool
 
-from provision.environment.sections.section import Section
-from provision.environment.values import FilePath
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import FilePath
 
 Addon = Literal["cni", "dns", "storage", "cockroachdb", "policy"]
 ChartName = Literal["calico", "cilium", "cockroachdb"]

@@ -7,9 +7,9 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from analysis.core.plan import Budgets
-from provision.environment.sections.section import Section
-from provision.environment.values import Duration, IntRange, Ratio, invalid_value
+from meshproof.model.plan import Budgets
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import Duration, IntRange, Ratio, invalid_value
 
 MAX_SOAK = timedelta(minutes=45)
 

@@ -1,6 +1,6 @@
 """Pydantic models of the cloud facts file: VPCs, routes, peerings and security groups for runs without cloud access.
 
-The fields mirror `analysis.facts.cloud`, so a run's `facts/networks.json` is a valid file.
+The fields mirror `meshproof.model.facts.cloud`, so a run's `facts/networks.json` is a valid file.
 """
 
 from __future__ import annotations
@@ -9,10 +9,10 @@ from typing import Annotated, Any
 
 from pydantic import AliasChoices, BeforeValidator, Field, StrictBool
 
-from analysis.facts import RouteTarget
-from analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
-from provision.environment.sections.section import Section
-from provision.environment.values import Address, Cidr, IntRange, PortRange, Word, invalid_value
+from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
+from meshproof.model.facts import RouteTarget
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import Address, Cidr, IntRange, PortRange, Word, invalid_value
 
 PROTOCOLS = {"icmp": ICMP, "tcp": TCP, "udp": UDP, "all": None}
 

@@ -8,9 +8,9 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, AliasChoices, BeforeValidator, Field
 
-from analysis.core.plan import Canary, DatabasePlan
-from provision.environment.sections.section import Section
-from provision.environment.values import (
+from meshproof.model.plan import Canary, DatabasePlan
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import (
     ContainerPath,
     Cpu,
     DnsLabel,

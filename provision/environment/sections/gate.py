@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from provision.environment.sections.section import Section
-from provision.environment.values import Day, Line, Word
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import Day, Line, Word
 
 
 class ScopeSettings(Section):

@@ -6,8 +6,8 @@ from typing import Literal
 
 from pydantic import Field, StrictBool
 
-from provision.environment.sections.section import Section
-from provision.environment.values import AwsAccount, AzureSubscription, Duration, Word
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import AwsAccount, AzureSubscription, Duration, Word
 
 
 class CloudOutageSettings(Section):

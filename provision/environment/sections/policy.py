@@ -7,9 +7,9 @@ from typing import Annotated, Any, Self
 
 from pydantic import BeforeValidator, Field, StrictBool
 
-from analysis.core.plan import DATABASE, AllowedFlow, ExternalFlow, PolicyPlan, PolicyRole
-from provision.environment.sections.section import Section
-from provision.environment.values import (
+from meshproof.model.plan import DATABASE, AllowedFlow, ExternalFlow, PolicyPlan, PolicyRole
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import (
     Cidrs,
     DnsLabel,
     DnsLabels,

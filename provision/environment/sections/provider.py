@@ -7,9 +7,9 @@ from typing import Annotated, Literal, get_args
 
 from pydantic import Field, StrictBool
 
-from provision.cluster_spec import ClusterSpec, Distribution
-from provision.environment.sections.section import Section
-from provision.environment.values import (
+from meshproof.provision.cluster_spec import ClusterSpec, Distribution
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import (
     Address,
     AwsAccount,
     AzureSubscription,
@@ -22,7 +22,7 @@ from provision.environment.values import (
     Memory,
     Word,
 )
-from provision.lab_options import PolicyPeers
+from meshproof.provision.lab_options import PolicyPeers
 
 
 class AttachSettings(Section):

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import AliasChoices, Field, StrictBool
 
-from analysis.core.plan import (
+from meshproof.model.plan import (
     CLUSTER_DOMAIN,
     REFLECTOR_LABEL,
     BgpTopology,
@@ -15,8 +15,8 @@ from analysis.core.plan import (
     Encryption,
     UnderlayPlan,
 )
-from provision.environment.sections.section import Section
-from provision.environment.values import (
+from meshproof.provision.environment.sections.section import Section
+from meshproof.provision.environment.values import (
     Address,
     Cidr,
     Cidrs,

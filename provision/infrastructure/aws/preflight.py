@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from analysis.core.plan import Encapsulation, Plan
-from provision.cloud.ec2 import Ec2, Json, client
-from provision.environment.sections.provider import AwsSettings
-from provision.errors import ProvisionError
-from provision.infrastructure import require_capacity, require_quota
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.provision.cloud.ec2 import Ec2, Json, client
+from meshproof.provision.environment.sections.provider import AwsSettings
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.infrastructure import require_capacity, require_quota
 
 CANONICAL = "099720109477"
 UBUNTU = "ubuntu/images/hvm-ssd-gp3/ubuntu-noble-24.04-amd64-server-*"

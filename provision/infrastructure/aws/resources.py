@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 from time import monotonic
 from typing import Any
 
-from provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
-from provision.cloud.tags import RUN_TAG
-from provision.errors import ProvisionError
-from provision.infrastructure import ManagedResource, is_managed
-from provision.infrastructure.state import ProvisioningRun
+from meshproof.provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
+from meshproof.provision.cloud.tags import RUN_TAG
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.infrastructure import ManagedResource, is_managed
+from meshproof.provision.infrastructure.state import ProvisioningRun
 
 VISIBILITY_TIMEOUT = 30.0
 """Seconds to look for a resource after the response to its creation was lost."""

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network
 
-from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
-from analysis.underlay.security_groups.evaluation import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
-from provision.cloud.ec2 import Ec2, Json
+from meshproof.analysis.underlay.security_groups.evaluation import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
+from meshproof.model.plan import Cni, Encapsulation, Plan, RegionPlan
+from meshproof.provision.cloud.ec2 import Ec2, Json
 
 PROBE_PORTS = (20257, 20258)
 DNS_NODE_PORT, CLUSTER_MESH_NODE_PORT = 30053, 32379

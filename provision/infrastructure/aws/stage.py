@@ -10,17 +10,17 @@ from ipaddress import IPv4Address, IPv4Network
 from math import ceil, comb
 from typing import TypeVar
 
-from analysis.core.plan import Encapsulation, Plan
-from analysis.underlay.security_groups.flow_sets import ANYWHERE
-from provision.cloud.ec2 import Ec2, Json, tags_of
-from provision.cluster_spec import Host
-from provision.environment.sections.provider import AwsSettings
-from provision.errors import ProvisionError
-from provision.infrastructure import GIB, SSH_USER, ManagedResource, planned_nodes, public_keys
-from provision.infrastructure.aws import preflight, resources, security_group
-from provision.infrastructure.aws.resources import ensure, state_of
-from provision.infrastructure.state import ProvisioningRun, StateDirectory
-from provision.steps import Step, StepContext, StepRunner
+from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.provision.cloud.ec2 import Ec2, Json, tags_of
+from meshproof.provision.cluster_spec import Host
+from meshproof.provision.environment.sections.provider import AwsSettings
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.infrastructure import GIB, SSH_USER, ManagedResource, planned_nodes, public_keys
+from meshproof.provision.infrastructure.aws import preflight, resources, security_group
+from meshproof.provision.infrastructure.aws.resources import ensure, state_of
+from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
+from meshproof.provision.steps import Step, StepContext, StepRunner
 
 T = TypeVar("T")
 
@@ -39,7 +39,7 @@ class VpcIds:
 
 @dataclass
 class AwsInfrastructure:
-    """Implements `provision.infrastructure.Infrastructure`."""
+    """Implements `meshproof.provision.infrastructure.Infrastructure`."""
 
     plan: Plan
     settings: AwsSettings

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
-from analysis.core.plan import Plan, RegionPlan
-from provision.cloud.az import Az
-from provision.cloud.tags import RUN_TAG
-from provision.cluster_spec import Host
-from provision.environment.sections.provider import AzureSettings
-from provision.errors import ProvisionError
-from provision.infrastructure import (
+from meshproof.model.plan import Plan, RegionPlan
+from meshproof.provision.cloud.az import Az
+from meshproof.provision.cloud.tags import RUN_TAG
+from meshproof.provision.cluster_spec import Host
+from meshproof.provision.environment.sections.provider import AzureSettings
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.infrastructure import (
     GIB,
     SSH_USER,
     ManagedResource,
@@ -24,9 +24,9 @@ from provision.infrastructure import (
     require_capacity,
     require_quota,
 )
-from provision.infrastructure.azure.template import NIC, NSG, PEERING, PUBLIC_IP, VM, VNET, ArmTemplate, Json
-from provision.infrastructure.state import ProvisioningRun, StateDirectory
-from provision.steps import Step, StepRunner
+from meshproof.provision.infrastructure.azure.template import NIC, NSG, PEERING, PUBLIC_IP, VM, VNET, ArmTemplate, Json
+from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
+from meshproof.provision.steps import Step, StepRunner
 
 T = TypeVar("T")
 
@@ -35,7 +35,7 @@ GROUP = "Microsoft.Resources/resourceGroups"
 
 @dataclass
 class AzureInfrastructure:
-    """Implements `provision.infrastructure.Infrastructure`."""
+    """Implements `meshproof.provision.infrastructure.Infrastructure`."""
 
     plan: Plan
     settings: AzureSettings

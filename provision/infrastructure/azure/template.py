@@ -8,11 +8,11 @@ from ipaddress import IPv4Address
 from math import ceil
 from typing import Any
 
-from analysis.core.plan import Plan, RegionPlan
-from provision.environment.sections.provider import AzureSettings
-from provision.environment.values import serialize_port_range
-from provision.infrastructure import GIB, SSH_USER, planned_nodes
-from provision.infrastructure.state import ProvisioningRun
+from meshproof.model.plan import Plan, RegionPlan
+from meshproof.provision.environment.sections.provider import AzureSettings
+from meshproof.provision.environment.values import serialize_port_range
+from meshproof.provision.infrastructure import GIB, SSH_USER, planned_nodes
+from meshproof.provision.infrastructure.state import ProvisioningRun
 
 Json = dict[str, Any]
 

@@ -12,16 +12,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis import facts
-from analysis.core.fleet import Fleet
-from analysis.parsers import cilium, kvstoremesh
-from gathering.cache import FactCache
-from kube.errors import ProbeError
-from probes.database.cockroachdb import statements
-from probes.observers.cilium import addressing, federation, forwarding, health, kvstore, settings
-from probes.observers.cilium.api import AgentPod, CliOutput
-from provision.cloud.aws_facts import parse_networks
-from storage.facts import facts_file, read_facts
+from meshproof.analysis.parsers import cilium, kvstoremesh
+from meshproof.gathering.cache import FactCache
+from meshproof.kube.errors import ProbeError
+from meshproof.model import facts
+from meshproof.model.fleet import Fleet
+from meshproof.probes.database.cockroachdb import statements
+from meshproof.probes.observers.cilium import addressing, federation, forwarding, health, kvstore, settings
+from meshproof.probes.observers.cilium.api import AgentPod, CliOutput
+from meshproof.provision.cloud.aws_facts import parse_networks
+from meshproof.storage.facts import facts_file, read_facts
 from tests.cases.harness import ROOT, judge, plan_of, read_case
 from tests.unit.analysis.formation import database_world
 
@@ -141,7 +141,7 @@ def aws(case):
 
 
 def database(case):
-    plan = plan_of((ROOT / "environments/aws-calico.yaml").read_text())
+    plan = plan_of((ROOT / "examples/environments/aws-calico.yaml").read_text())
     plan = replace(
         plan,
         regions=tuple(replace(each, **case.get("regions", {}).get(each.name, {})) for each in plan.regions),

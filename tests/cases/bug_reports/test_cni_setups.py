@@ -7,19 +7,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import BgpTopology, Encapsulation, Encryption
-from analysis.facts import BgpPeering, BgpSession, FibRoute, FilterSet, Gap, Routing, SecurityRule
-from analysis.facts.encapsulation import EncapsulationFacts, EncryptionCapture
-from analysis.parsers.cilium import parse_ipcache, parse_tunnels
-from probes.observers.calico.configuration import read_identity
-from probes.observers.calico.forwarding import read_sets
-from probes.observers.cilium.addressing import read_addressing
-from probes.observers.cilium.api import config_map, list_agents
-from probes.observers.observer import merge_facts
-from probes.runtime.permissions import roles
-from provision.environment.errors import EnvironmentFileError
+from meshproof.analysis.parsers.cilium import parse_ipcache, parse_tunnels
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import BgpPeering, BgpSession, FibRoute, FilterSet, Gap, Routing, SecurityRule
+from meshproof.model.facts.encapsulation import EncapsulationFacts, EncryptionCapture
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import BgpTopology, Encapsulation, Encryption
+from meshproof.probes.observers.calico.configuration import read_identity
+from meshproof.probes.observers.calico.forwarding import read_sets
+from meshproof.probes.observers.cilium.addressing import read_addressing
+from meshproof.probes.observers.cilium.api import config_map, list_agents
+from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.runtime.permissions import roles
+from meshproof.provision.environment.errors import EnvironmentFileError
 from tests.cases.bug_reports.test_bug_reports import Recording, recorded
 from tests.cases.harness import judge, plan_of
 from tests.kernel_routes import read_routes

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from provision.cloud.aws_facts import parse_networks
+from meshproof.provision.cloud.aws_facts import parse_networks
 from tests.cases.harness import read_case
 from tests.topologies import aws_calico
 

@@ -6,7 +6,7 @@ import json
 import re
 from types import SimpleNamespace
 
-from kube.errors import ApiError
+from meshproof.kube.errors import ApiError
 
 
 def merged(old, patch):
@@ -34,7 +34,7 @@ def for_region(case, plan, index):
 
 
 class FakeCluster:
-    """The read methods of `kube.cluster.Cluster`, for the region at `index` in the plan."""
+    """The read methods of `meshproof.kube.cluster.Cluster`, for the region at `index` in the plan."""
 
     def __init__(self, case, plan, index, ca):
         self.region = plan.regions[index].name

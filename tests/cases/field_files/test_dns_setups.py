@@ -6,12 +6,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.facts import ProbeEndpoint
-from probes.observers.dns.resolution import build_queries, join_list, list_dns, merge_objects, read_dns_response
-from provision.addons.credentials import node_certificate
-from provision.addons.dns import alias_zone
-from provision.errors import ProvisionError
-from provision.pki import node_certificate_sans
+from meshproof.model.facts import ProbeEndpoint
+from meshproof.probes.observers.dns.resolution import (
+    build_queries,
+    join_list,
+    list_dns,
+    merge_objects,
+    read_dns_response,
+)
+from meshproof.provision.addons.credentials import node_certificate
+from meshproof.provision.addons.dns import alias_zone
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.pki import node_certificate_sans
 from tests.cases.field_files.fake_cluster import merged
 from tests.cases.field_files.test_field_files import BASE, dns, fake_mesh
 from tests.cases.harness import judge

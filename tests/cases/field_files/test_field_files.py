@@ -18,20 +18,20 @@ import pytest
 import yaml
 from cryptography import x509
 
-from analysis.core.plan import DatabasePlan
-from analysis.dns import coredns
-from analysis.facts import Database, DatabaseNode, DatabasePort, Gap, PresentedChain, ProbeEndpoint, Tls
-from analysis.policy import model
-from analysis.policy.decide import Evaluator
-from analysis.policy.read import ApiObject, world_from
-from meshproof.cli import main
-from probes.observers.database_pods import list_members
-from probes.observers.dns.resolution import build_queries, list_dns, merge_objects, read_dns_response
-from probes.observers.formation.discovery import discover_databases
-from probes.observers.formation.workloads import observe_database_workloads
-from probes.observers.tls.certificates import describe_certificates
-from probes.observers.tls.secrets import observe_files, observe_secrets
-from probes.runtime.mesh import Mesh
+from meshproof.analysis.dns import coredns
+from meshproof.analysis.policy import model
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.read import ApiObject, world_from
+from meshproof.cli.main import main
+from meshproof.model.facts import Database, DatabaseNode, DatabasePort, Gap, PresentedChain, ProbeEndpoint, Tls
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.observers.database_pods import list_members
+from meshproof.probes.observers.dns.resolution import build_queries, list_dns, merge_objects, read_dns_response
+from meshproof.probes.observers.formation.discovery import discover_databases
+from meshproof.probes.observers.formation.workloads import observe_database_workloads
+from meshproof.probes.observers.tls.certificates import describe_certificates
+from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets
+from meshproof.probes.runtime.mesh import Mesh
 from tests.cases.field_files.fake_cluster import FakeCluster, merged
 from tests.cases.harness import judge, plan_of, read_case
 from tests.unit.probes.certificate_authority import CertificateAuthority

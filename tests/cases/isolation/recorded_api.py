@@ -3,7 +3,7 @@
 import json
 import re
 
-from kube.errors import ApiError
+from meshproof.kube.errors import ApiError
 from tests.cases.field_files.fake_cluster import merged
 
 

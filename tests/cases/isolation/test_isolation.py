@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.plan import Cni, PolicyRole
-from analysis.facts import Enforcement
-from analysis.policy.judges.closed_world import remainder_findings
-from analysis.policy.model import Direction
-from probes.observers.policy.objects import read_policies
-from probes.runtime.mesh import Mesh
+from meshproof.analysis.policy.judges.closed_world import remainder_findings
+from meshproof.analysis.policy.model import Direction
+from meshproof.model.facts import Enforcement
+from meshproof.model.plan import Cni, PolicyRole
+from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.runtime.mesh import Mesh
 from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import judge, read_case

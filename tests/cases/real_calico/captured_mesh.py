@@ -10,8 +10,8 @@ from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
-from analysis.core.plan import Encapsulation
-from analysis.facts import (
+from meshproof.analysis.parsers.bird import parse_protocols, parse_routes
+from meshproof.model.facts import (
     Addressing,
     BgpSession,
     FilterSet,
@@ -24,11 +24,11 @@ from analysis.facts import (
     RibRoute,
     Routing,
 )
-from analysis.parsers.bird import parse_protocols, parse_routes
-from probes.observers.calico.addressing import read_blocks, read_pool
-from probes.observers.calico.configuration import read_identity, read_peering
-from probes.observers.calico.forwarding import read_sets
-from probes.observers.routing.kernel import read_links
+from meshproof.model.plan import Encapsulation
+from meshproof.probes.observers.calico.addressing import read_blocks, read_pool
+from meshproof.probes.observers.calico.configuration import read_identity, read_peering
+from meshproof.probes.observers.calico.forwarding import read_sets
+from meshproof.probes.observers.routing.kernel import read_links
 from tests.kernel_routes import read_routes
 from tests.unit.analysis.world import healthy_world
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.diagnosis.root_cause import find_causes, locate_violation
+from meshproof.analysis.diagnosis.root_cause import find_causes, locate_violation
+from meshproof.model.catalogue import load_catalogue
 from tests.cases.real_calico.captured_mesh import REGIONS, SYNTHETIC
 from tests.unit.analysis.diagnosis.test_root_cause import violation
 from tests.unit.analysis.judges import verdicts

@@ -5,9 +5,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.dns.resolution import judge_short_names
-from analysis.facts import DatabasePodDns, Dns
-from probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
+from meshproof.analysis.dns.resolution import judge_short_names
+from meshproof.model.facts import DatabasePodDns, Dns
+from meshproof.probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
 from tests.topologies import aws_calico
 
 

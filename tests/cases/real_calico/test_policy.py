@@ -11,14 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.plan import DATABASE, Waiver
-from analysis.core.verdict import Outcome
-from analysis.core.waivers import apply_waivers
-from analysis.diagnosis.policy_disagreements import find_disagreements
-from analysis.facts import Gap, PeerKind, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
-from analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports
-from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
-from analysis.policy.judges.propagation import judge_new_connections
+from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
+from meshproof.analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports
+from meshproof.analysis.policy.judges.denied import (
+    judge_undeclared_egress,
+    judge_undeclared_ingress,
+    judge_undeclared_ports,
+)
+from meshproof.analysis.policy.judges.propagation import judge_new_connections
+from meshproof.model.facts import Gap, PeerKind, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
+from meshproof.model.plan import DATABASE, Waiver
+from meshproof.model.verdict import Outcome
+from meshproof.model.waivers import apply_waivers
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.judges.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
 

@@ -7,16 +7,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from analysis.addressing.allocation import find_borrowable_address
-from analysis.core.plan import Encapsulation
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap, Pod, ProbeProtocol, RibRoute
-from analysis.mtu.encapsulation import judge_no_pod_address_leak
-from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
-from analysis.routing.convergence import judge_convergence
-from probes.observers.calico.components import read_datapath
-from scenarios.pod_churn import PodChurn
-from suites.routing.test_convergence import claim_and_release
+from meshproof.analysis.addressing.allocation import find_borrowable_address
+from meshproof.analysis.mtu.encapsulation import judge_no_pod_address_leak
+from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
+from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.model.facts import Gap, Pod, ProbeProtocol, RibRoute
+from meshproof.model.plan import Encapsulation
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.calico.components import read_datapath
+from meshproof.scenarios.pod_churn import PodChurn
+from meshproof.suites.routing.test_convergence import claim_and_release
 from tests.cases.real_calico.captured_mesh import EAST, NODES, OHIO, PLAN, SYNTHETIC, capture, mesh
 from tests.unit.analysis.judges import JUDGES
 from tests.unit.analysis.mtu import test_encapsulation as on_wire

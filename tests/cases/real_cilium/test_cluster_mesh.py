@@ -10,15 +10,15 @@ from types import SimpleNamespace
 import pytest
 from tenacity import wait_none
 
-from analysis.facts import GlobalService
-from analysis.parsers import cilium
-from analysis.parsers.kvstoremesh import parse_troubleshoot
-from probes.observers.cilium import health
-from probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput
-from probes.observers.cilium.federation import remote_cluster
-from probes.observers.cilium.forwarding import read_tunnels
-from probes.observers.cilium.kvstore import classify_access
-from provision.addons.cilium import wait_for_mesh
+from meshproof.analysis.parsers import cilium
+from meshproof.analysis.parsers.kvstoremesh import parse_troubleshoot
+from meshproof.model.facts import GlobalService
+from meshproof.probes.observers.cilium import health
+from meshproof.probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput
+from meshproof.probes.observers.cilium.federation import remote_cluster
+from meshproof.probes.observers.cilium.forwarding import read_tunnels
+from meshproof.probes.observers.cilium.kvstore import classify_access
+from meshproof.provision.addons.cilium import wait_for_mesh
 from tests.cases.bug_reports.test_bug_reports import Recording
 
 AGENT = AgentPod("eastus", "crdb-eastus-node2", {})

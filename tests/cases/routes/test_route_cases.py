@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.cidr import covers
-from analysis.routing.routes import judge_remote_routes
-from probes.observers.calico.addressing import read_blocks, read_pool
+from meshproof.analysis.routing.routes import judge_remote_routes
+from meshproof.model.cidr import covers
+from meshproof.probes.observers.calico.addressing import read_blocks, read_pool
 from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import read_case

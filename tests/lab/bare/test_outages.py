@@ -10,14 +10,14 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from lab import outages as lab_outages
-from lab.outages import run_script
-from meshproof import ROOT
-from provision.outages import OutageError, OutageRequest
-from provision.outages import journal as journal_module
-from provision.outages.journal import journal_of
+from meshproof.lab import outages as lab_outages
+from meshproof.lab.outages import run_script
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages import journal as journal_module
+from meshproof.provision.outages.journal import journal_of
 from tests.lab.outages import LOST, OTHER, address, leftovers, pings, wait_until
+from tests.paths import ROOT
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -129,11 +129,11 @@ def test_heal_refuses_outage_with_live_owner(outages, meshproof, lab):
 INJECT_AND_WAIT = """
 import signal, sys
 from pathlib import Path
-from analysis.core.fleet import OutageMode
-from provision.environment.file import load_environment
-from provision.outages import OutageRequest
-from provision.provider import provider_for
-from provision.progress import NoProgress
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.outages import OutageRequest
+from meshproof.provision.provider import provider_for
+from meshproof.provision.progress import NoProgress
 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
     signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 env_file = load_environment(Path(sys.argv[1]))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from provision.lab_options import AWS_CALICO
+from meshproof.provision.lab_options import AWS_CALICO
 from tests.shared_lab import LabSpec
 
 

@@ -6,7 +6,7 @@ import sys
 
 import yaml
 
-from meshproof import ROOT
+from tests.paths import ROOT
 
 SUITES = ("suites/addressing", "suites/control_plane/test_access.py", "suites/control_plane/test_connections.py")
 LAB_ONLY = "needs underlay.cloud_facts"

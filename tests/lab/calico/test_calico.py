@@ -9,8 +9,8 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 from kubernetes import client, config
 
-from lab.calico.federated_services import SELECTOR
-from lab.cluster.manifests import PAUSE_IMAGE
+from meshproof.lab.calico.federated_services import SELECTOR
+from meshproof.lab.cluster.manifests import PAUSE_IMAGE
 from tests.lab.polling import eventually
 
 GROUP = "crd.projectcalico.org"

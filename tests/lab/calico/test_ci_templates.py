@@ -7,8 +7,8 @@ import sys
 import pytest
 import yaml
 
-from meshproof import ROOT
-from reporting.loader import load_run
+from meshproof.reporting.loader import load_run
+from tests.paths import ROOT
 
 REQUIREMENTS = ("NET-ROUTE-005", "NET-ROUTE-008", "NET-ROUTE-009", "NET-ADDR-003", "NET-MTU-001", "MESH-CP-002")
 
@@ -36,8 +36,8 @@ def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
         "SIGNING_KEY": key,
         "MESHPROOF_S3": "",
     }
-    gitlab = yaml.safe_load((ROOT / "deploy/gitlab-ci.yaml").read_text())["meshproof"]
-    steps = yaml.safe_load((ROOT / "deploy/github-actions.yaml").read_text())["jobs"]["verify"]["steps"]
+    gitlab = yaml.safe_load((ROOT / "examples/deploy/gitlab-ci.yaml").read_text())["meshproof"]
+    steps = yaml.safe_load((ROOT / "examples/deploy/github-actions.yaml").read_text())["jobs"]["verify"]["steps"]
     github = [step["run"] for step in steps if step.get("name") in ("Verify", "Summarize")]
 
     for script in ("\n".join(gitlab["script"]), *gitlab["after_script"], *github):

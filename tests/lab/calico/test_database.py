@@ -15,12 +15,12 @@ import yaml
 from kubernetes import client, config
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
-from lab import state
-from lab.access import LabAccess, environment
-from lab.database.certificates import DCS_NAME, database_access
-from lab.database.standin import CONFIGURATION
-from meshproof import ROOT
-from provision.errors import ProvisionError
+from meshproof.lab import state
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.database.certificates import DCS_NAME, database_access
+from meshproof.lab.database.standin import CONFIGURATION
+from meshproof.provision.errors import ProvisionError
+from tests.paths import ROOT
 
 MEMBER = "cockroachdb-0"
 TIMEOUT = timedelta(seconds=120)

@@ -10,8 +10,8 @@ import pytest
 from kubernetes import client, config
 from kubernetes.stream import stream
 
-from lab.access import LabAccess, environment
-from lab.faults.model import PlantedFault
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.faults.model import PlantedFault
 from tests.lab.polling import eventually
 
 EAST, SECOND = "us-east-1", "us-east-2"

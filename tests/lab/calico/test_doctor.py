@@ -6,9 +6,9 @@ from contextlib import contextmanager
 import pytest
 import yaml
 
-from kube.cluster import Cluster
-from lab.faults.control import LabControl
-from meshproof.cli import main
+from meshproof.cli.main import main
+from meshproof.kube.cluster import Cluster
+from meshproof.lab.faults.control import LabControl
 
 EAST = "us-east-1"
 
@@ -28,7 +28,10 @@ def attached(lab, tmp_path):
 
 @contextmanager
 def revoked(lab, name):
-    control, path = LabControl(lab.state.name), f"/apis/rbac.authorization.k8s.io/v1/clusterroles/meshproof-{name}"
+    control, path = (
+        LabControl(lab.state.name),
+        f"/apis/rbac.authorization.k8s.io/v1/clusterroles/meshproof-{name}",
+    )
     role = control.get(EAST, path)
     control.replace(EAST, path, role | {"rules": []})
     try:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from meshproof import ROOT
+from tests.paths import ROOT
 
 pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(300)]
 
@@ -33,6 +33,12 @@ def test_failed_requests_flip_no_verdict(lab, tmp_path):
     areas = ("NET-ADDR", "NET-ROUTE", "MESH-CP")
     faults = ("stale-peer-address", "local-service-cidr-in-fib", "second-plugin", "wrong-block-size")
     selection = [*(f"--requirement={area}" for area in areas), *(f"--fault={name}" for name in faults)]
-    options = [f"--lab={lab.state.name}", "--state=broken", "--sample=40", f"--reports={tmp_path}", *selection]
+    options = [
+        f"--lab={lab.state.name}",
+        "--state=broken",
+        "--sample=40",
+        f"--reports={tmp_path}",
+        *selection,
+    ]
 
-    assert subprocess.run([sys.executable, "-m", "tools.sweep", *options], cwd=ROOT).returncode == 0
+    assert subprocess.run([sys.executable, "-m", "meshproof.lab.tools.sweep", *options], cwd=ROOT).returncode == 0

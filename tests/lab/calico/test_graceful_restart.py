@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from lab.access import LabAccess, environment
+from meshproof.lab.access import LabAccess, environment
 from tests.lab.polling import eventually
 
 EAST, PODS = "us-east-1", "/api/v1/namespaces/calico-system/pods"

@@ -5,11 +5,11 @@ from contextlib import closing
 
 import pytest
 
-from analysis.core.fleet import ClusterHandle
-from analysis.facts import POSTGRESQL
-from kube.cluster import Cluster
-from kube.transport import Transport
-from lab.calico.resources import cluster_object
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.transport import Transport
+from meshproof.lab.calico.resources import cluster_object
+from meshproof.model.facts import POSTGRESQL
+from meshproof.model.fleet import ClusterHandle
 from tests.lab.drafts import assert_recovers_design, init
 
 POLICIES = "/apis/crd.projectcalico.org/v1/globalnetworkpolicies"
@@ -30,7 +30,7 @@ def test_only_reads_and_requests_no_secret(lab, tmp_path, monkeypatch):
         return send(self, method, path, *arguments, **options)
 
     monkeypatch.setattr(Transport, "request", record)
-    monkeypatch.delattr("kube.cluster.ExecStream")
+    monkeypatch.delattr("meshproof.kube.cluster.ExecStream")
     assert init(lab, tmp_path / "draft.yaml") == 0
     assert {method for method, _ in requests} == {"GET"}
     assert not [path for _, path in requests if "secrets" in path]

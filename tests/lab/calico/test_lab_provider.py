@@ -9,14 +9,14 @@ from itertools import permutations
 
 import pytest
 
-from analysis.core.fleet import Capability, VantageKind
-from lab.network.cloud import security_group
-from lab.topology import aws_calico
-from provision.environment.file import load_environment
-from provision.errors import ProvisionError
-from provision.progress import NoProgress
-from provision.provider import provider_for
-from provision.providers.lab import lab_environment
+from meshproof.lab.network.cloud import security_group
+from meshproof.lab.topology import aws_calico
+from meshproof.model.fleet import Capability, VantageKind
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import provider_for
+from meshproof.provision.providers.lab import lab_environment
 
 DELETE_FIRST_RULE = (
     "nft delete rule bridge vpc mesh-nodes handle "
@@ -31,7 +31,9 @@ def sorted_sources(group):
 
 def test_named_lab_survives_down(lab, provider, fleet, monkeypatch):
     provider.wait_ready(fleet, timedelta(seconds=60))
-    monkeypatch.setattr("provision.providers.lab.ends_with_this_process", lambda _lab: False)  # as in another process
+    monkeypatch.setattr(
+        "meshproof.provision.providers.lab.ends_with_this_process", lambda _lab: False
+    )  # as in another process
     provider.down(fleet)
 
     assert lab.state.process.alive

@@ -3,11 +3,11 @@
 import pytest
 import yaml
 
-from analysis.core.fleet import OutageMode
-from provision.environment.file import load_environment
-from provision.outages import OutageRequest
-from provision.progress import NoProgress
-from provision.provider import allow_disruption, provider_for
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.outages import OutageRequest
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import allow_disruption, provider_for
 from tests.lab.outages import LOST, OTHER, address, pings, wait_until
 from tests.shared_lab import RECOVERY_TIMEOUT
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from analysis.diagnosis.partition import Partitions
-from analysis.facts import PeerKind, ProbeOutcome
-from probes.observers import observe
-from probes.observers.policy.nodeport_bypass import CLOSED_NODE_PORTS
-from probes.observers.policy.removal import observe_removal
-from probes.runtime import deploy, preflight
-from probes.runtime.mesh import Mesh
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.model.facts import PeerKind, ProbeOutcome
+from meshproof.probes.observers import observe
+from meshproof.probes.observers.policy.nodeport_bypass import CLOSED_NODE_PORTS
+from meshproof.probes.observers.policy.removal import observe_removal
+from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes.runtime.mesh import Mesh
 
 
 @pytest.fixture(scope="module")

@@ -2,12 +2,16 @@
 
 import json
 
-from lab.faults.control import LabControl
+from meshproof.lab.faults.control import LabControl
 from tests.lab.outages import leftovers
 
 
 def test_plan_predicts_and_run_refuses(lab, meshproof, tmp_path):
-    control, file, option = LabControl(lab.state.name), str(lab.folder.environment), "--outage=pods-two-regions"
+    control, file, option = (
+        LabControl(lab.state.name),
+        str(lab.folder.environment),
+        "--outage=pods-two-regions",
+    )
 
     def database():
         regions = (region.name for region in control.plan.regions)

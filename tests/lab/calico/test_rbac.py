@@ -6,13 +6,13 @@ from itertools import product
 
 import pytest
 
-from analysis.core.fleet import Capability
-from analysis.core.plan import Cni, DnsPlan
-from kube.errors import ApiError
-from probes.runtime import preflight
-from probes.runtime.errors import MissingPermissions
-from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import (
+from meshproof.kube.errors import ApiError
+from meshproof.model.fleet import Capability
+from meshproof.model.plan import Cni, DnsPlan
+from meshproof.probes.runtime import preflight
+from meshproof.probes.runtime.errors import MissingPermissions
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
     CILIUM_GROUP,
     OTHER_POLICIES,

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from lab.kubeadm.images import PYTHON
+from meshproof.lab.kubeadm.images import PYTHON
 
 NODE = "us-east-1/node-1"
 # It only opens the files: a write could change the host for good. The plain files in place of sysctls are not empty.

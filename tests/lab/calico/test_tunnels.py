@@ -7,9 +7,9 @@ from datetime import timedelta
 import pytest
 from tenacity import retry, stop_after_delay, wait_fixed
 
-from probes.database.tunnel import Tunnels
-from probes.runtime import deploy
-from probes.runtime.mesh import Mesh
+from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.mesh import Mesh
 
 EAST, WEST = "us-east-1", "us-east-2"
 API = "kubernetes.default.svc.cluster.local"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lab.topology import ADMIN_ADDRESS, EGRESS, UNAUTHORIZED_ADDRESS
+from meshproof.lab.topology import ADMIN_ADDRESS, EGRESS, UNAUTHORIZED_ADDRESS
 
 GET_PUBLIC_ADDRESS = (
     f"import socket; print(socket.create_connection(('{EGRESS.address}', {EGRESS.port}), 3).recv(64).decode())"

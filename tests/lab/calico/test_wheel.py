@@ -15,8 +15,8 @@ import yaml
 from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
 
-from analysis.core.version import VERSION
-from meshproof import ROOT
+from meshproof.model.version import VERSION
+from tests.paths import ROOT
 
 NOBODY = 65534
 
@@ -55,7 +55,7 @@ def test_validate_replay_and_attach(lab, folder):
     document = {key: value for key, value in document.items() if key not in ("provider", "ssh", "outside")}
     document |= {"kubeconfig": "kubeconfig", "probes": {"capture": True}}
     (folder / "prod.yaml").write_text(yaml.safe_dump(document))
-    shutil.copy(ROOT / "environments/provision-aws.yaml", folder)
+    shutil.copy(ROOT / "examples/environments/provision-aws.yaml", folder)
     for name in ("conftest.py", "analysis.py"):
         (folder / name).write_text("raise SystemExit('imported from the working directory')")
     user = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}

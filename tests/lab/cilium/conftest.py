@@ -2,7 +2,7 @@
 
 import pytest
 
-from provision.lab_options import AZURE_CILIUM
+from meshproof.provision.lab_options import AZURE_CILIUM
 from tests.shared_lab import LabSpec
 
 

@@ -10,10 +10,10 @@ from contextlib import contextmanager
 import pytest
 from kubernetes import client, config
 
-from analysis.core.fleet import OutageMode
-from lab.access import LabAccess, environment
-from lab.cluster.manifests import PAUSE_IMAGE
-from provision.outages import OutageRequest
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.cluster.manifests import PAUSE_IMAGE
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.outages import OutageRequest
 from tests.lab.drafts import assert_recovers_design
 from tests.lab.polling import eventually
 

@@ -8,14 +8,14 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.fleet import VantageKind
-from analysis.core.plan import Encryption
-from analysis.core.verdict import Outcome
-from analysis.mtu.encryption import judge_encrypted
-from probes.observers import observe
-from probes.runtime import deploy
-from probes.runtime.mesh import Mesh
-from probes.runtime.vantage_point import list_vantage_points
+from meshproof.analysis.mtu.encryption import judge_encrypted
+from meshproof.model.fleet import VantageKind
+from meshproof.model.plan import Encryption
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers import observe
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.vantage_point import list_vantage_points
 
 RULE = "preference 5 ipproto udp dport 8472 lookup 77"
 

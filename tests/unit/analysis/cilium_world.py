@@ -5,8 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.plan import Budgets, Cni, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
-from analysis.facts import (
+from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
     Addressing,
@@ -52,7 +51,8 @@ from analysis.facts import (
     Service,
     ServiceProbe,
 )
-from analysis.facts.forwarding import FROM_CILIUM_MAPS
+from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
+from meshproof.model.plan import Budgets, Cni, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
 from tests.unit.analysis.world import TCP_PORT, World, mtu_facts
 
 NAMES = ("eastus", "westus", "northeurope")

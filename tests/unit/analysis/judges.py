@@ -6,16 +6,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import date
 
-from analysis.addressing import allocation
-from analysis.control_plane import datastore, global_services, health, remote_clusters, sync
-from analysis.core.catalogue import load_catalogue
-from analysis.core.plan import Cni
-from analysis.core.verdict import Outcome, Verdict
-from analysis.core.waivers import apply_waivers
-from analysis.facts import ProbeProtocol
-from analysis.mtu import path_mtu
-from analysis.reachability import egress, leftover_pods, matrix, performance, services
-from analysis.routing import bgp, cluster_id, ip_pools, routes
+from meshproof.analysis.addressing import allocation
+from meshproof.analysis.control_plane import datastore, global_services, health, remote_clusters, sync
+from meshproof.analysis.mtu import path_mtu
+from meshproof.analysis.reachability import egress, leftover_pods, matrix, performance, services
+from meshproof.analysis.routing import bgp, cluster_id, ip_pools, routes
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import ProbeProtocol
+from meshproof.model.plan import Cni
+from meshproof.model.verdict import Outcome, Verdict
+from meshproof.model.waivers import apply_waivers
 from tests.unit.analysis.world import World
 
 Judges = Mapping[str, Callable[[World], Verdict]]

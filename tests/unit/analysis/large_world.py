@@ -13,23 +13,23 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any
 
-from analysis import facts
-from analysis.core.fleet import ClusterHandle, Fleet, VantageKind
-from analysis.core.plan import Budgets, Cni
-from analysis.core.sampling import NodeSample, choose_sample, remote_targets, select_pairs
-from analysis.facts import PacketOrigin, Probe, ProbeOutcome, ProbeProtocol
-from analysis.facts.shared_rows import RowCollector, Rows
-from analysis.reachability.node_pairs import plan_pairs
-from analysis.underlay.ports import plan_port_probes
-from lab.topology import LabNode, LabRegion, LabTopology
-from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, select_endpoints
-from probes.observers.mtu.encapsulation import choose_pairs
-from probes.observers.mtu.path_mtu import MAX_TARGETS
-from probes.observers.reachability.matrix import choose_targets, protocols_of
-from probes.observers.underlay.nodes import MAX_TRACE_TARGETS
-from probes.runtime.probe_pods import ProbePod
-from storage.facts import facts_file, write_facts
-from storage.serialization import from_json, to_json
+from meshproof.analysis.reachability.node_pairs import plan_pairs
+from meshproof.analysis.underlay.ports import plan_port_probes
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model import facts
+from meshproof.model.facts import PacketOrigin, Probe, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.shared_rows import RowCollector, Rows
+from meshproof.model.fleet import ClusterHandle, Fleet, VantageKind
+from meshproof.model.plan import Budgets, Cni
+from meshproof.model.sampling import NodeSample, choose_sample, remote_targets, select_pairs
+from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, select_endpoints
+from meshproof.probes.observers.mtu.encapsulation import choose_pairs
+from meshproof.probes.observers.mtu.path_mtu import MAX_TARGETS
+from meshproof.probes.observers.reachability.matrix import choose_targets, protocols_of
+from meshproof.probes.observers.underlay.nodes import MAX_TRACE_TARGETS
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.storage.facts import facts_file, write_facts
+from meshproof.storage.serialization import from_json, to_json
 from tests.topologies import SAMPLES
 from tests.unit.analysis import cilium_world, world
 from tests.unit.analysis.dns.dns_world import perfect_dns

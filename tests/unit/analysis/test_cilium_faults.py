@@ -6,8 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import (
+from meshproof.model.facts import (
     AccessKind,
     CredentialKind,
     DatastoreContent,
@@ -22,6 +21,7 @@ from analysis.facts import (
     ProbeProtocol,
     RemoteClusterConfig,
 )
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.cilium_world import CLUSTER_DNS, TUNNEL, cluster, perfect_cilium
 from tests.unit.analysis.judges import FaultCase, ids_with_outcome, verdicts
 from tests.unit.analysis.world import World, address, fail_probes, network, remove_item, where

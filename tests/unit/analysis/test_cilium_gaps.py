@@ -6,8 +6,8 @@ from dataclasses import fields, replace
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import AccessKind, CredentialKind, Gap, ProbeOutcome
+from meshproof.model.facts import AccessKind, CredentialKind, Gap, ProbeOutcome
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
 from tests.unit.analysis.judges import ids_with_outcome, verdicts
 from tests.unit.analysis.test_gaps import without_facts

@@ -9,13 +9,13 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.core.fleet import Fleet
-from analysis.core.verdict import Outcome
-from analysis.drift.compare import FAMILIES, Snapshot, compare
-from analysis.facts import Certificate, Gap, PolicyObject, SecretEntry, Tls
-from meshproof import ROOT
-from storage.facts import facts_file, read_facts
-from storage.serialization import from_json, to_json
+from meshproof.analysis.drift.compare import FAMILIES, Snapshot, compare
+from meshproof.model.facts import Certificate, Gap, PolicyObject, SecretEntry, Tls
+from meshproof.model.fleet import Fleet
+from meshproof.model.verdict import Outcome
+from meshproof.storage.facts import facts_file, read_facts
+from meshproof.storage.serialization import from_json, to_json
+from tests.paths import ROOT
 
 
 @cache

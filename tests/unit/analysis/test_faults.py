@@ -7,8 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import (
+from meshproof.model.facts import (
     AddressPool,
     BgpPeering,
     BgpSession,
@@ -24,6 +23,7 @@ from analysis.facts import (
     ProbeProtocol,
     RibRoute,
 )
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.judges import FaultCase, ids_with_outcome, verdicts
 from tests.unit.analysis.world import TUNNEL, address, fail_probes, healthy_world, network, remove_item, where
 

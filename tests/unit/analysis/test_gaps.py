@@ -6,8 +6,8 @@ from dataclasses import fields, replace
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts import Gap, ProbeOutcome, ProbeProtocol
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.judges import JUDGES, verdicts
 from tests.unit.analysis.world import healthy_world, remove_item
 

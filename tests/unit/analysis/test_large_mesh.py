@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from analysis.core.verdict import Outcome, Verdict
-from analysis.facts import FibRoute, Forwarding, ProbeOutcome, ProbeProtocol
-from analysis.facts.shared_rows import RowCollector, SharedRows, changed_rows
-from analysis.mtu.encapsulation import judge_tunnel_passes
-from analysis.reachability.matrix import judge_between_clusters, judge_node_pairs
-from analysis.underlay.nodes import judge_mesh_ports, judge_node_pings
-from provision.lab_options import MESH_PROFILES
-from storage.serialization import from_json, to_json
+from meshproof.analysis.mtu.encapsulation import judge_tunnel_passes
+from meshproof.analysis.reachability.matrix import judge_between_clusters, judge_node_pairs
+from meshproof.analysis.underlay.nodes import judge_mesh_ports, judge_node_pings
+from meshproof.model.facts import FibRoute, Forwarding, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.shared_rows import RowCollector, SharedRows, changed_rows
+from meshproof.model.verdict import Outcome, Verdict
+from meshproof.provision.lab_options import MESH_PROFILES
+from meshproof.storage.serialization import from_json, to_json
 from tests.unit.analysis import test_cilium_faults, test_faults
 from tests.unit.analysis.cilium_world import perfect_cilium
 from tests.unit.analysis.judges import FaultCase, verdicts

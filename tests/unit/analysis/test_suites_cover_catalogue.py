@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.fleet import Capability, Fleet
-from lab.cluster.profiles import PROFILES
-from lab.topology import TOPOLOGIES
+from meshproof.lab.cluster.profiles import PROFILES
+from meshproof.lab.topology import TOPOLOGIES
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.fleet import Capability, Fleet
 
 SUITES = Path(__file__).parents[3] / "suites"
 

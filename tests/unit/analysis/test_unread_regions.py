@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.fleet import Fleet
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap
-from gathering.cache import FactCache
-from storage.facts import read_facts
-from storage.serialization import from_json
-from tools.sweep.recording import FIXTURES
-from tools.sweep.replay import is_flip, judge
+from meshproof.gathering.cache import FactCache
+from meshproof.lab.tools.sweep.recording import FIXTURES
+from meshproof.lab.tools.sweep.replay import is_flip, judge
+from meshproof.model.facts import Gap
+from meshproof.model.fleet import Fleet
+from meshproof.model.verdict import Outcome
+from meshproof.storage.facts import read_facts
+from meshproof.storage.serialization import from_json
 
 ROOT = Path(__file__).resolve().parents[3]
 LISTED = ("inventory", "addressing", "configuration", "components", "dns", "policies")
@@ -24,7 +24,7 @@ LISTED = ("inventory", "addressing", "configuration", "components", "dns", "poli
 
 def checks():
     for path in sorted(ROOT.glob("suites/*/test_*.py")):
-        module = f"suites.{path.parent.name}.{path.stem}"
+        module = f"meshproof.suites.{path.parent.name}.{path.stem}"
         for name, function in getmembers(import_module(module), isfunction):
             if name.startswith("test_") and FIXTURES.issuperset(signature(function).parameters):
                 yield "", module, name

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from analysis.core.plan import Encapsulation
-from analysis.core.verdict import Outcome
-from analysis.facts import CloudVpc, ProbeOutcome
+from meshproof.model.facts import CloudVpc, ProbeOutcome
+from meshproof.model.plan import Encapsulation
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.judges import JUDGES, ids_with_outcome, verdicts
 from tests.unit.analysis.test_faults import FAULTS, HEALTHY
 from tests.unit.analysis.world import healthy_world, remove_item

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.plan import Plan
-from analysis.facts import (
+from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.model.facts import (
     Addressing,
     AddressPool,
     AgentHealth,
@@ -48,7 +48,7 @@ from analysis.facts import (
     Service,
     ServiceProbe,
 )
-from lab.topology import LabNode, LabTopology
+from meshproof.model.plan import Plan
 from tests.topologies import aws_calico
 
 TUNNEL = "vxlan.calico"

@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.diagnosis.partition import Partitions
-from gathering import database_readiness
-from gathering.database_readiness import settle, wait_for_replication
-from probes.database import factory
-from storage.run_folder import Run
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.gathering import database_readiness
+from meshproof.gathering.database_readiness import settle, wait_for_replication
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.database import factory
+from meshproof.storage.run_folder import Run
 from tests.topologies import aws_calico
 
 PLAN = aws_calico("unit").plan

@@ -6,14 +6,14 @@ from unittest.mock import Mock
 import pytest
 import yaml
 
-from analysis.core.fleet import Capability, ClusterHandle, Fleet
-from gathering.dry_run import check_admission, planned_pods
-from kube.errors import FORBIDDEN, AdmissionError, ApiError
-from meshproof import ROOT
-from probes.runtime import deploy
-from provision.environment.file import load_environment
-from provision.errors import ProvisionError
-from provision.outages import OutageError, jobs
+from meshproof.gathering.dry_run import check_admission, planned_pods
+from meshproof.kube.errors import FORBIDDEN, AdmissionError, ApiError
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
+from meshproof.probes.runtime import deploy
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.outages import OutageError, jobs
+from tests.paths import ROOT
 
 EAST = "us-east-1"
 REFUSALS = yaml.safe_load((ROOT / "tests/cases/discovery/admission-refusals.yaml").read_text())
@@ -23,7 +23,7 @@ NODE = {"metadata": {"name": "a"}, "spec": {}, "status": {"conditions": [{"type"
 @pytest.fixture
 def fleet_with(tmp_path):
     def build(**probes):
-        document = yaml.safe_load((ROOT / "environments/aws-calico.yaml").read_text()) | {"probes": probes}
+        document = yaml.safe_load((ROOT / "examples/environments/aws-calico.yaml").read_text()) | {"probes": probes}
         (tmp_path / "env.yaml").write_text(yaml.safe_dump(document))
         environment = load_environment(tmp_path / "env.yaml", kubeconfigs=False)
         options = {"pod_settings": environment.probes.pod_settings(), "outage_timer": True, "partition_image": "nft"}

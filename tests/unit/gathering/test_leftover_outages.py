@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from gathering import live as source
-from provision.outages import OutageError
-from provision.progress import NoProgress
+from meshproof.gathering import live as source
+from meshproof.provision.outages import OutageError
+from meshproof.provision.progress import NoProgress
 from tests.unit.gathering.test_live import calls, run
 from tests.unit.gathering.test_live import source as live_source
 

@@ -8,22 +8,22 @@ from datetime import UTC, datetime
 
 import pytest
 
-from analysis.core.errors import RequirementInconclusive
-from analysis.core.fleet import Capability, ClusterHandle, Fleet
-from analysis.diagnosis.partition import Partitions
-from gathering import database_readiness
-from gathering.live import LiveSource
-from kube.errors import ProbeError
-from probes.runtime import deploy, preflight
-from probes.runtime.errors import MissingPermissions
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
-from provision.errors import ProvisionError
-from provision.progress import NoProgress
-from provision.provider import resolve_environment
-from storage.run_folder import Run, count_retries
-from storage.selection import SelectedCheck, Selection
-from storage.serialization import to_json
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.gathering import database_readiness
+from meshproof.gathering.live import LiveSource
+from meshproof.kube.errors import ProbeError
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
+from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes.runtime.errors import MissingPermissions
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import resolve_environment
+from meshproof.storage.run_folder import Run, count_retries
+from meshproof.storage.selection import SelectedCheck, Selection
+from meshproof.storage.serialization import to_json
 from tests.topologies import aws_calico
 
 PLAN = aws_calico("double").plan

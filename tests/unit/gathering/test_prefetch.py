@@ -7,15 +7,15 @@ from threading import Barrier, Event
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.errors import RequirementInconclusive
-from analysis.core.fleet import Capability
-from analysis.facts import Inventory, ProbeOutcome
-from gathering.cache import AFTER, FactCache
-from gathering.prefetch import Prefetch, needed_families
-from storage.locks import lease_folder, lock_file
-from storage.run_folder import Run
-from storage.selection import SelectedCheck
+from meshproof.gathering.cache import AFTER, FactCache
+from meshproof.gathering.prefetch import Prefetch, needed_families
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.facts import Inventory, ProbeOutcome
+from meshproof.model.fleet import Capability
+from meshproof.storage.locks import lease_folder, lock_file
+from meshproof.storage.run_folder import Run
+from meshproof.storage.selection import SelectedCheck
 from tests.fixtures.double import ALL, fleet_of, matrix_of
 
 FLEET = fleet_of()

@@ -2,10 +2,10 @@
 
 import pytest
 
-from gathering.replay import Recording, RecordingError, record
-from provision.progress import NoProgress
-from storage.manifest import write_manifest
-from storage.run_folder import begin_run
+from meshproof.gathering.replay import Recording, RecordingError, record
+from meshproof.provision.progress import NoProgress
+from meshproof.storage.manifest import write_manifest
+from meshproof.storage.run_folder import begin_run
 
 
 @pytest.fixture

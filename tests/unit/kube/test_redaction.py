@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from kube.redaction import redact, register
-from storage.files import read_bytes
+from meshproof.kube.redaction import redact, register
+from meshproof.storage.files import read_bytes
 
 
 @pytest.mark.parametrize(

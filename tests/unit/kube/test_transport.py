@@ -13,10 +13,10 @@ import yaml
 from urllib3.exceptions import SSLError
 from websocket import WebSocketException
 
-from kube.config import default_kubeconfig, kubeconfig_flag
-from kube.errors import KubeconfigError
-from kube.proxy import checked_url, proxy_for
-from kube.transport import Transport
+from meshproof.kube.config import default_kubeconfig, kubeconfig_flag
+from meshproof.kube.errors import KubeconfigError
+from meshproof.kube.proxy import checked_url, proxy_for
+from meshproof.kube.transport import Transport
 
 CASES = yaml.safe_load((Path(__file__).parents[2] / "cases/discovery/kubeconfigs.yaml").read_bytes())
 PLUGIN = CASES["exec plugin"]["user"]
@@ -122,7 +122,12 @@ def test_run_sends_and_redacts_file_token(kubeconfig, tmp_path, pytestconfig):
         "contexts: [{name: us-east-1, context: {cluster: c, user: u}}, {name: us-east-2, context: {cluster: c}}]"
     )
     variables = {"KUBECONFIG": f"{tmp_path / 'more'}:{kubeconfig(user={'tokenFile': 'token.txt'})}"}
-    options = ["suites/addressing", "--env=environments/minimal.yaml", "--showlocals", f"--reports={tmp_path / 'out'}"]
+    options = [
+        "suites/addressing",
+        "--env=examples/environments/minimal.yaml",
+        "--showlocals",
+        f"--reports={tmp_path / 'out'}",
+    ]
     run = subprocess.run(
         [sys.executable, "-m", "pytest", *options],
         cwd=pytestconfig.rootpath,

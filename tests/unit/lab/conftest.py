@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lab.calico.resources import (
+from meshproof.lab.calico.resources import (
     CalicoCluster,
     read_all,
     read_bgp_configuration,
@@ -14,8 +14,8 @@ from lab.calico.resources import (
     read_node,
     read_pool,
 )
-from lab.kubeadm import workloads
-from lab.topology import LabTopology, aws_calico
+from meshproof.lab.kubeadm import workloads
+from meshproof.lab.topology import LabTopology, aws_calico
 
 
 @pytest.fixture(scope="session")

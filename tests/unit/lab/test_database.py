@@ -4,9 +4,9 @@ import os
 
 import yaml
 
-from analysis.core.plan import DatabasePlan
-from lab import database
-from lab.topology import aws_calico
+from meshproof.lab import database
+from meshproof.lab.topology import aws_calico
+from meshproof.model.plan import DatabasePlan
 
 LAB = aws_calico("unit")
 PLAN = DatabasePlan(cpu=4000, memory=8 << 30)

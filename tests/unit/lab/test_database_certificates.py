@@ -12,9 +12,9 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 
-from analysis.facts import COCKROACHDB
-from lab.database.certificates import create, database_access
-from lab.topology import aws_calico
+from meshproof.lab.database.certificates import create, database_access
+from meshproof.lab.topology import aws_calico
+from meshproof.model.facts import COCKROACHDB
 
 LAB = aws_calico("unit", database=True)
 REGION, OTHER = LAB.regions[0].name, LAB.regions[1].name

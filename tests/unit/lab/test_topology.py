@@ -5,9 +5,9 @@ from itertools import combinations
 
 import pytest
 
-from analysis.core.plan import Cni
-from lab.topology import MAX_NODES, TOPOLOGIES, azure_cilium, topology_from_spec, vtep_mac
-from provision.lab_options import MESH_PROFILES
+from meshproof.lab.topology import MAX_NODES, TOPOLOGIES, azure_cilium, topology_from_spec, vtep_mac
+from meshproof.model.plan import Cni
+from meshproof.provision.lab_options import MESH_PROFILES
 
 
 def test_azure_cilium_matches_published_addresses():

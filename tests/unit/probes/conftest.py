@@ -11,13 +11,13 @@ from datetime import timedelta
 import pytest
 from aiohttp import WSMsgType, web
 
-from analysis.core.fleet import Capability, ClusterHandle, Fleet
-from kube.cluster import Cluster
-from kube.errors import ApiError
-from kube.exec import ExecResult
-from kube.retries import RequestPolicy
-from probes.runtime.agent_client import run_agent
-from probes.runtime.mesh import Mesh
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError
+from meshproof.kube.exec import ExecResult
+from meshproof.kube.retries import RequestPolicy
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
+from meshproof.probes.runtime.agent_client import run_agent
+from meshproof.probes.runtime.mesh import Mesh
 from tests.topologies import aws_calico
 
 WITHIN = timedelta(seconds=10)

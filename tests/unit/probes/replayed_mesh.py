@@ -13,16 +13,16 @@ from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from analysis.core.fleet import ClusterHandle, Fleet
-from kube.exec import ExecResult
-from kube.retries import RequestPolicy
-from probes.agent.digests import reduce_rows
-from probes.observers import observe
-from probes.runtime.agent_client import RESULT_MARK, agent_program
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
-from probes.runtime.tables import LINE_BREAK
-from storage.facts import facts_file, write_facts
+from meshproof.kube.exec import ExecResult
+from meshproof.kube.retries import RequestPolicy
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.probes.agent.digests import reduce_rows
+from meshproof.probes.observers import observe
+from meshproof.probes.runtime.agent_client import RESULT_MARK, agent_program
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.tables import LINE_BREAK
+from meshproof.storage.facts import facts_file, write_facts
 from tests.unit.analysis.large_world import LargeMesh
 
 BANNER = "BIRD v0.3.3+birdv1.6.8 ready.\n"

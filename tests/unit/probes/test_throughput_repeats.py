@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.plan import Budgets
-from analysis.facts import NodePair, ThroughputSample
-from probes.observers.reachability.performance import below_raised_limit, summarize, undecided_pairs
+from meshproof.model.facts import NodePair, ThroughputSample
+from meshproof.model.plan import Budgets
+from meshproof.probes.observers.reachability.performance import below_raised_limit, summarize, undecided_pairs
 
 PAIR = NodePair(("east", "a"), ("west", "b"), False)
 HOSTS = replace(PAIR, on_host=True)

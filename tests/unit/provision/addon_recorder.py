@@ -10,11 +10,11 @@ from unittest.mock import patch
 
 import yaml
 
-from analysis.core.fleet import ClusterHandle
-from provision.addons.stage import install_addons
-from provision.environment.model import Environment
-from provision.progress import NoProgress
-from provision.steps import StepContext, StepRunner
+from meshproof.model.fleet import ClusterHandle
+from meshproof.provision.addons.stage import install_addons
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.steps import StepContext, StepRunner
 from tests.cases.field_files.fake_cluster import merged
 
 ROOT = Path(__file__).parents[3]
@@ -25,7 +25,7 @@ KINDS = ("calico", "cilium", "native")
 def sample(kind, **changes):
     """A sample environment of the project, with a merge patch applied."""
     data = yaml.safe_load(
-        (ROOT / f"environments/{'azure-cilium' if kind == 'cilium' else 'aws-calico'}.yaml").read_text()
+        (ROOT / f"examples/environments/{'azure-cilium' if kind == 'cilium' else 'aws-calico'}.yaml").read_text()
     )
     if kind == "native":
         bgp = dict.fromkeys(("as_number", "cluster_id", "route_reflectors"))

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from analysis.core.fleet import ClusterHandle, Fleet
-from kube.cluster import Cluster
+from meshproof.kube.cluster import Cluster
+from meshproof.model.fleet import ClusterHandle, Fleet
 from tests.topologies import aws_calico
 
 

@@ -12,23 +12,23 @@ from types import SimpleNamespace
 import pytest
 from cryptography import x509
 
-from analysis.core.verdict import Outcome
-from analysis.dns import coredns
-from analysis.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
-from analysis.parsers.cockroach import parse_start_command
-from analysis.policy import model
-from analysis.policy.decide import Evaluator
-from analysis.policy.read import ApiObject, world_from
-from analysis.policy.remainder.search import Remainder, compute_remainder
-from analysis.routing.ip_pools import judge_remote_pools
-from meshproof.cli import main
-from probes.observers.calico.addressing import read_pool
-from provision.addons import cilium, cockroachdb, dns, network_sets, policy, storage
-from provision.addons.cluster import ClusterNode
-from provision.addons.stage import check_addons, required_tools, with_database_access
-from provision.environment.sections.policy import PolicyIntent
-from provision.errors import ProvisionError
-from provision.incluster.network_set_sync import addresses
+from meshproof.analysis.dns import coredns
+from meshproof.analysis.parsers.cockroach import parse_start_command
+from meshproof.analysis.policy import model
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.read import ApiObject, world_from
+from meshproof.analysis.policy.remainder.search import Remainder, compute_remainder
+from meshproof.analysis.routing.ip_pools import judge_remote_pools
+from meshproof.cli.main import main
+from meshproof.model.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.calico.addressing import read_pool
+from meshproof.provision.addons import cilium, cockroachdb, dns, network_sets, policy, storage
+from meshproof.provision.addons.cluster import ClusterNode
+from meshproof.provision.addons.stage import check_addons, required_tools, with_database_access
+from meshproof.provision.environment.sections.policy import PolicyIntent
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.incluster.network_set_sync import addresses
 from tests.cases.harness import judge
 from tests.unit.provision.addon_recorder import COREFILES, KINDS, ROOT, Recorder, bare_cluster, sample
 

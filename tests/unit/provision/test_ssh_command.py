@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from provision.environment.sections.access import Ssh
-from provision.ssh_command import node_command
+from meshproof.provision.environment.sections.access import Ssh
+from meshproof.provision.ssh_command import node_command
 
 NODE = IPv4Address("10.0.1.7")
 needs_ssh = pytest.mark.skipif(shutil.which("ssh") is None, reason="no ssh on this machine")

@@ -4,9 +4,9 @@ import threading
 
 import pytest
 
-from provision.errors import CompoundError
-from provision.progress import NoProgress
-from provision.steps import Step, StepError, StepRunner
+from meshproof.provision.errors import CompoundError
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.steps import Step, StepError, StepRunner
 
 
 @pytest.fixture

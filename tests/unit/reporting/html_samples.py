@@ -5,21 +5,21 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.fleet import Fleet
-from analysis.core.plan import GateScope
-from analysis.core.verdict import Outcome
-from analysis.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
-from reporting.aggregation import aggregate_results
-from reporting.compliance import Report, build_compliance
-from reporting.gate import Gate
-from reporting.loader import FinishedRun, read_optional
-from reporting.outages import REPORTS, write_report
-from reporting.results import CheckResult
-from storage.evidence import describe_file
-from storage.facts import facts_file, read_facts, write_facts
-from storage.run_folder import Run
-from storage.selection import SelectedCheck
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
+from meshproof.model.fleet import Fleet
+from meshproof.model.plan import GateScope
+from meshproof.model.verdict import Outcome
+from meshproof.reporting.aggregation import aggregate_results
+from meshproof.reporting.compliance import Report, build_compliance
+from meshproof.reporting.gate import Gate
+from meshproof.reporting.loader import FinishedRun, read_optional
+from meshproof.reporting.outages import REPORTS, write_report
+from meshproof.reporting.results import CheckResult
+from meshproof.storage.evidence import describe_file
+from meshproof.storage.facts import facts_file, read_facts, write_facts
+from meshproof.storage.run_folder import Run
+from meshproof.storage.selection import SelectedCheck
 
 RECORDINGS = Path(__file__).parents[2] / "recordings"
 PLAN = read_facts(RECORDINGS / "aws-calico/fleet.json", Fleet).plan

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.fleet import ClusterHandle, Fleet
-from analysis.facts import Inventory
-from reporting.confirm import confirm_command
-from storage.facts import read_facts
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import Inventory
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.reporting.confirm import confirm_command
+from meshproof.storage.facts import read_facts
 from tests.unit.reporting.html_samples import RECORDINGS
 
 CALICO, CILIUM = (

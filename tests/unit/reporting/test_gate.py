@@ -4,12 +4,12 @@ from datetime import date
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.plan import GateScope
-from analysis.core.verdict import Outcome
-from reporting.aggregation import RequirementResult, RunResults
-from reporting.gate import Gate
-from reporting.results import CheckResult
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.plan import GateScope
+from meshproof.model.verdict import Outcome
+from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.reporting.gate import Gate
+from meshproof.reporting.results import CheckResult
 
 TWO_REGIONS = "DB-SURV-006"
 

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.drift.model import Category, Change, Drift
-from reporting.html.page import render_html
+from meshproof.analysis.drift.model import Category, Change, Drift
+from meshproof.model.catalogue import load_catalogue
+from meshproof.reporting.html.page import render_html
 from tests.browser import chromium
 from tests.unit.analysis.survival.outage_samples import outage
 from tests.unit.reporting.html_samples import finished_run, probe_matrix

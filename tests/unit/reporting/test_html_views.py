@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
-from reporting.html import outages
-from reporting.html.matrices import MAX_ROWS, Cell, build_matrices
-from reporting.html.policy import access_rows
-from reporting.html.topology import build_links
-from storage.facts import facts_file, read_facts
+from meshproof.model.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
+from meshproof.reporting.html import outages
+from meshproof.reporting.html.matrices import MAX_ROWS, Cell, build_matrices
+from meshproof.reporting.html.policy import access_rows
+from meshproof.reporting.html.topology import build_links
+from meshproof.storage.facts import facts_file, read_facts
 from tests.unit.analysis.survival.outage_samples import UNTIL_HEALED, outage
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, A, B, C, finished_run, probe_matrix
 

@@ -4,8 +4,8 @@ from dataclasses import astuple
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from reporting.manual import requirement_page
+from meshproof.model.catalogue import load_catalogue
+from meshproof.reporting.manual import requirement_page
 
 
 def test_a_page_has_title_method_and_remedy():

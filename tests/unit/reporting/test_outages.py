@@ -6,12 +6,12 @@ from xml.etree import ElementTree
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.facts import DnsSample, Milestone, PathSample, RouteSample
-from analysis.survival.downtime import exceeds_budget
-from analysis.survival.network import NetworkSignal, find_interruptions
-from reporting.figures.outage_timeline import draw_timeline
-from reporting.outages import network_as_csv
+from meshproof.analysis.survival.downtime import exceeds_budget
+from meshproof.analysis.survival.network import NetworkSignal, find_interruptions
+from meshproof.model.facts import DnsSample, Milestone, PathSample, RouteSample
+from meshproof.model.fleet import OutageMode
+from meshproof.reporting.figures.outage_timeline import draw_timeline
+from meshproof.reporting.outages import network_as_csv
 from tests.unit.analysis.survival.outage_samples import (
     HEALED,
     INJECTING,

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from probes.runtime import preflight
-from probes.runtime.probe_pods import ProbePod
-from scenarios.node_drain import NodeDrain
+from meshproof.probes.runtime import preflight
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.scenarios.node_drain import NodeDrain
 
 TAINTS = [{"key": "dedicated", "effect": "NoSchedule"}, {"key": "node.kubernetes.io/unschedulable"}]
 

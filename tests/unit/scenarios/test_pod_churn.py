@@ -10,14 +10,14 @@ from types import SimpleNamespace
 import pytest
 from tenacity import wait_none
 
-from analysis.core.verdict import Outcome
-from analysis.routing.convergence import judge_convergence
-from kube.errors import ProbeError
-from probes.runtime import polling
-from probes.runtime.polling import poll
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from scenarios import pod_churn as module
-from scenarios.pod_churn import PodChurn
+from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.kube.errors import ProbeError
+from meshproof.model.verdict import Outcome
+from meshproof.probes.runtime import polling
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.scenarios import pod_churn as module
+from meshproof.scenarios.pod_churn import PodChurn
 from tests.topologies import aws_calico
 
 SHORT_BUDGET = timedelta(seconds=0.05)

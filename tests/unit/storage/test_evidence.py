@@ -4,8 +4,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from storage.evidence import describe_file, folder_name
-from storage.run_folder import Run
+from meshproof.storage.evidence import describe_file, folder_name
+from meshproof.storage.run_folder import Run
 
 
 @pytest.mark.parametrize(

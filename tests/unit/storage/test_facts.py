@@ -9,7 +9,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.facts import (
+from meshproof.model.facts import (
     Enforcement,
     FlowTrial,
     Gap,
@@ -20,9 +20,9 @@ from analysis.facts import (
     ReachabilityMatrix,
     Sampling,
 )
-from analysis.facts.outage import PodTermination, ReadinessSample, RouteSample
-from analysis.history.operation import Operation, OperationResult, OperationType
-from storage.facts import facts_file, read_facts, read_outages, write_facts
+from meshproof.model.facts.operation import Operation, OperationResult, OperationType
+from meshproof.model.facts.outage import PodTermination, ReadinessSample, RouteSample
+from meshproof.storage.facts import facts_file, read_facts, read_outages, write_facts
 from tests.unit.analysis.survival.outage_samples import outage
 from tests.unit.analysis.world import healthy_world
 

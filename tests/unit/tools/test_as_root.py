@@ -1,4 +1,4 @@
-"""Tests for tools/as-root.sh, with doubles for sudo."""
+"""Tests for .ci/as-root.sh, with doubles for sudo."""
 
 import os
 import shutil
@@ -15,8 +15,8 @@ USER = 12345
 
 @pytest.fixture
 def script(tmp_path, pytestconfig):
-    (tmp_path / "tools").mkdir()
-    return shutil.copy(pytestconfig.rootpath / "tools/as-root.sh", tmp_path / "tools")
+    (tmp_path / ".ci").mkdir()
+    return shutil.copy(pytestconfig.rootpath / ".ci/as-root.sh", tmp_path / ".ci")
 
 
 def run_as_user(tmp_path, sudo, *command, **variables):

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tools import bench
-from tools.bench_checkout import BenchError, export_baseline
-from tools.bench_relay import delayed_environment
+from meshproof.lab.tools import bench
+from meshproof.lab.tools.bench_checkout import BenchError, export_baseline
+from meshproof.lab.tools.bench_relay import delayed_environment
 
 
 def test_ratio_is_above_one_for_an_improvement() -> None:

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from analysis.core.layer import Layer
-from lab.faults.model import Fault
-from tools import proof, prove
-from tools.proof import FaultTrial, PreviousResults, ProofRecord, Revision
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.tools import proof, prove
+from meshproof.lab.tools.proof import FaultTrial, PreviousResults, ProofRecord, Revision
+from meshproof.model.layer import Layer
 
 
 def fault(name: str, requirement: str = "NET-POD-001") -> Fault:

@@ -1,4 +1,4 @@
-"""Tests that an interrupted `tools/prove.py` leaves no process, lab or temporary file behind."""
+"""Tests that an interrupted `lab/tools/prove.py` leaves no process, lab or temporary file behind."""
 
 import os
 import signal
@@ -8,20 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from lab.faults.control import wait_for
-from provision.process import Process
-from tools.prove import HEAL_TIMEOUT, ROOT
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.tools.prove import HEAL_TIMEOUT, ROOT
+from meshproof.provision.process import Process
 
 DRIVER = """
 import subprocess, sys
 from dataclasses import replace
 from types import SimpleNamespace
-from analysis.core.layer import Layer
-from lab import launcher, state
-from lab.faults.model import Fault
-from lab.topology import TOPOLOGIES
-from provision.process import Process
-from tools import prove
+from meshproof.model.layer import Layer
+from meshproof.lab import launcher, state
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.topology import TOPOLOGIES
+from meshproof.provision.process import Process
+from meshproof.lab.tools import prove
 
 def launch(topology, folder, progress):
     process = subprocess.Popen(["setpriv", "--pdeathsig=KILL", "sleep", "infinity"])

@@ -1,4 +1,4 @@
-"""Tests for tools/setup.sh and the dependency locks."""
+"""Tests for .ci/setup.sh and the dependency locks."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FAKE_PYTHON = """\
 #!/bin/sh
 [ "$1" = -c ] && exit 0
 [ "$1" = -B ] && exec test ! -e unsuitable-machine
-[ "$2" = lab.kubeadm.rootfs ] && exit 0
+[ "$2" = meshproof.lab.kubeadm.rootfs ] && exit 0
 [ "$3" = config ] && exec cat pip.conf
 echo "$@" >>"$(dirname "$0")/../../calls"
 [ ! -e "$(dirname "$0")/../../offline" ]
@@ -28,8 +28,8 @@ FILES = {
     "requirements.txt": "a==1\n",
     "requirements-dev.txt": "b==1\n",
     "lab/runtime/programs.txt": "lab for-lab for-lab\ntest for-test for-test\nbrowser b|for-html for-html\n",
-    "tools/as-root.sh": '#!/bin/sh\ntouch privileged\n[ "$1" != --if-possible ] || shift\nexec "$@"\n',
-    "tools/install-packages.sh": "[ ! -e no-root ] && cd bin && for name; do install /dev/null $name; done\n",
+    ".ci/as-root.sh": '#!/bin/sh\ntouch privileged\n[ "$1" != --if-possible ] || shift\nexec "$@"\n',
+    ".ci/install-packages.sh": "[ ! -e no-root ] && cd bin && for name; do install /dev/null $name; done\n",
     "bin/apt-get": "",
     "pip.conf": "global.index-url='https://example.test'",
     ".venv/bin/uv": "#!/bin/sh\n[ ! -e uv-fails ] && touch uv-installed\n",
@@ -43,7 +43,7 @@ def checkout(tmp_path: Path) -> Path:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(content)
         (tmp_path / name).chmod(0o755)
-    shutil.copy(ROOT / "tools" / "setup.sh", tmp_path / "tools")
+    shutil.copy(ROOT / ".ci" / "setup.sh", tmp_path / ".ci")
     shutil.copy(ROOT / "Makefile", tmp_path)
     return tmp_path
 
@@ -64,7 +64,7 @@ def run(checkout: Path, *command: str) -> tuple[int, list[str]]:
 
 
 def run_setup(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
-    return run(checkout, "tools/setup.sh", *arguments)
+    return run(checkout, ".ci/setup.sh", *arguments)
 
 
 def installed(checkout: Path) -> set[str]:

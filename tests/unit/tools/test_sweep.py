@@ -6,15 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.verdict import Finding, Outcome, conclude
-from kube.cluster import Cluster
-from kube.errors import ApiError
-from kube.exec import ExecResult
-from kube.retries import RequestPolicy
-from probes.observers.cilium.api import split_outputs
-from tools.sweep.failures import failures_of
-from tools.sweep.recording import SweepRecording
-from tools.sweep.replay import ReplayedVerdict, is_flip, sweep
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError
+from meshproof.kube.exec import ExecResult
+from meshproof.kube.retries import RequestPolicy
+from meshproof.lab.tools.sweep.failures import failures_of
+from meshproof.lab.tools.sweep.recording import SweepRecording
+from meshproof.lab.tools.sweep.replay import ReplayedVerdict, is_flip, sweep
+from meshproof.model.verdict import Finding, Outcome, conclude
+from meshproof.probes.observers.cilium.api import split_outputs
 
 
 def check(facts, require):
@@ -36,7 +36,7 @@ def test_detects_swallowed_errors(monkeypatch, swallows, flips):
                 return []
             raise
 
-    monkeypatch.setattr("tools.sweep.recording.observe", observe)
+    monkeypatch.setattr("meshproof.lab.tools.sweep.recording.observe", observe)
     monkeypatch.setattr(Cluster, "_send", lambda *_: SimpleNamespace(data=b'{"items": ["node-1"]}'))
     recording = SweepRecording(SimpleNamespace(plan=None), "run", None, [("X-1", __name__, "check")])
     recording.facts["nodes"] = recording.record("nodes", None)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
-from lab.faults.model import Confirm, Control, FaultError, RunCommand
-from lab.faults.steps.node import in_node, node_location, prints, route_exists, run_in_node
-from lab.topology import LabNode
+from meshproof.lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
+from meshproof.lab.faults.model import Confirm, Control, FaultError, RunCommand
+from meshproof.lab.faults.steps.node import in_node, node_location, prints, route_exists, run_in_node
+from meshproof.lab.topology import LabNode
 
 BIRDCL = ("birdcl", "-s", BIRD_SOCKET)
 """Needs the node's programs; see `in_node`."""

@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.core.plan import DATABASE as DATABASE_ROLE
-from analysis.core.plan import PolicyPlan
-from lab.calico.policy.seed import NAME
-from lab.calico.resources import cluster_object
-from lab.faults.model import Confirm, Control, Create
-from lab.faults.steps.calico import CALICO
-from lab.faults.steps.database_client import pod_address
-from lab.faults.steps.objects import EditObject
-from lab.faults.steps.policy import LAST_APPLIED
-from lab.topology import LabRegion
+from meshproof.lab.calico.policy.seed import NAME
+from meshproof.lab.calico.resources import cluster_object
+from meshproof.lab.faults.model import Confirm, Control, Create
+from meshproof.lab.faults.steps.calico import CALICO
+from meshproof.lab.faults.steps.database_client import pod_address
+from meshproof.lab.faults.steps.objects import EditObject
+from meshproof.lab.faults.steps.policy import LAST_APPLIED
+from meshproof.lab.topology import LabRegion
+from meshproof.model.plan import DATABASE as DATABASE_ROLE
+from meshproof.model.plan import PolicyPlan
 
 POLICIES = f"{CALICO}/globalnetworkpolicies"
 POLICY = f"{POLICIES}/{NAME}"

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from lab.cilium.datapath import ROUTE_MTU, TUNNEL_DEVICE, TUNNEL_TABLE
-from lab.faults.control import wait_for
-from lab.faults.model import Confirm, Control, Patch, Step
-from lab.faults.steps.cilium import CONFIG, IDENTITIES, SYSTEM
-from lab.faults.steps.node import node_location
-from lab.kube.objects import is_ready
-from lab.topology import CILIUM_VNI, LabNode, LabRegion
+from meshproof.lab.cilium.datapath import ROUTE_MTU, TUNNEL_DEVICE, TUNNEL_TABLE
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.model import Confirm, Control, Patch, Step
+from meshproof.lab.faults.steps.cilium import CONFIG, IDENTITIES, SYSTEM
+from meshproof.lab.faults.steps.node import node_location
+from meshproof.lab.kube.objects import is_ready
+from meshproof.lab.topology import CILIUM_VNI, LabNode, LabRegion
 
 AGENT = "cilium"
 KVSTORE = "clustermesh-apiserver"

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from lab.access import python_module
-from lab.cilium.connection import EtcdTarget, TlsCredentials
-from lab.cilium.etcd import EtcdClient
-from lab.cilium.keys import ADDRESSES, SERVICES
-from lab.faults.model import Confirm, Control
-from lab.faults.steps.node import Reaction, RunProcess, node_location
-from lab.topology import LabRegion
+from meshproof.lab.access import python_module
+from meshproof.lab.cilium.connection import EtcdTarget, TlsCredentials
+from meshproof.lab.cilium.etcd import EtcdClient
+from meshproof.lab.cilium.keys import ADDRESSES, SERVICES
+from meshproof.lab.faults.model import Confirm, Control
+from meshproof.lab.faults.steps.node import Reaction, RunProcess, node_location
+from meshproof.lab.topology import LabRegion
 
 _RUNNING = "planted/running"
 """The key that exists while a background action watches the kvstore."""

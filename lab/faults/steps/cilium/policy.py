@@ -7,14 +7,14 @@ from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
 
-from lab.cilium.isolation import CLUSTER_KEY, NAME, NAMESPACE_KEY
-from lab.cilium.policy.enforcer import TABLE
-from lab.faults.model import Confirm, Control, Create
-from lab.faults.steps.cilium import CILIUM
-from lab.faults.steps.database_client import pod_address
-from lab.faults.steps.objects import EditObject, all_of
-from lab.faults.steps.policy import LAST_APPLIED, region_ruleset, table_has
-from lab.topology import LabRegion
+from meshproof.lab.cilium.isolation import CLUSTER_KEY, NAME, NAMESPACE_KEY
+from meshproof.lab.cilium.policy.enforcer import TABLE
+from meshproof.lab.faults.model import Confirm, Control, Create
+from meshproof.lab.faults.steps.cilium import CILIUM
+from meshproof.lab.faults.steps.database_client import pod_address
+from meshproof.lab.faults.steps.objects import EditObject, all_of
+from meshproof.lab.faults.steps.policy import LAST_APPLIED, region_ruleset, table_has
+from meshproof.lab.topology import LabRegion
 
 POLICIES = f"{CILIUM}/ciliumclusterwidenetworkpolicies"
 POLICY = f"{POLICIES}/{NAME}"

@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
-from analysis.control_plane.datastore import judge_ca_trust, judge_remote_access
-from analysis.control_plane.global_services import judge_global_services
-from analysis.control_plane.health import judge_same_datapath
-from analysis.core.plan import DatabasePlan, mesh_name
-from analysis.core.verdict import Outcome
-from analysis.facts import AccessKind, GlobalService
+from meshproof.analysis.control_plane.datastore import judge_ca_trust, judge_remote_access
+from meshproof.analysis.control_plane.global_services import judge_global_services
+from meshproof.analysis.control_plane.health import judge_same_datapath
+from meshproof.model.facts import AccessKind, GlobalService
+from meshproof.model.plan import DatabasePlan, mesh_name
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.cilium_world import perfect_cilium
 
 WORLD = perfect_cilium()

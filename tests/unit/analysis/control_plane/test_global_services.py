@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.control_plane.global_services import judge_load_balancing, ready_remotes
-from analysis.core.verdict import Outcome
-from analysis.facts import RemoteCluster
+from meshproof.analysis.control_plane.global_services import judge_load_balancing, ready_remotes
+from meshproof.model.facts import RemoteCluster
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
 from tests.unit.analysis.world import remove_item
 

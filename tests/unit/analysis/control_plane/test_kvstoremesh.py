@@ -5,10 +5,10 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap, RemoteCluster
-from analysis.parsers.cilium import CiliumParseError, parse_remotes
-from analysis.parsers.kvstoremesh import parse_troubleshoot
+from meshproof.analysis.parsers.cilium import CiliumParseError, parse_remotes
+from meshproof.analysis.parsers.kvstoremesh import parse_troubleshoot
+from meshproof.model.facts import Gap, RemoteCluster
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
 from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.world import remove_item, where

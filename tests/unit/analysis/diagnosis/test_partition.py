@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.diagnosis.partition import Partitions, find_partitions
-from analysis.facts import ProbeOutcome, ProbeProtocol
+from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
+from meshproof.model.facts import ProbeOutcome, ProbeProtocol
 from tests.unit.analysis.world import World, healthy_world
 
 WORLD = healthy_world()

@@ -3,8 +3,8 @@
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.diagnosis.policy_disagreements import find_disagreements
-from analysis.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
+from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
+from meshproof.model.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,

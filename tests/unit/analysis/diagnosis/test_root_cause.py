@@ -6,16 +6,16 @@ from graphlib import TopologicalSorter
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.layer import Layer
-from analysis.core.verdict import Finding, conclude
-from analysis.diagnosis.root_cause import (
+from meshproof.analysis.diagnosis.root_cause import (
     RootCause,
     Violation,
     find_causes,
     find_root_cause,
     regions_named,
 )
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.layer import Layer
+from meshproof.model.verdict import Finding, conclude
 
 
 def violation(requirement: str, layer: Layer | None = None, **objects) -> Violation:

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.fleet import VantageKind
-from analysis.dns.config import zone_of
-from analysis.facts import (
+from meshproof.analysis.dns.config import zone_of
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.facts import (
     DatabasePodDns,
     DatabaseService,
     Dns,
@@ -24,7 +24,7 @@ from analysis.facts import (
     QueryPurpose,
     Underlay,
 )
-from lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.fleet import VantageKind
 
 OPEN, DROPPED = ProbeOutcome.OPEN, ProbeOutcome.DROPPED
 UDP, TCP = ProbeProtocol.UDP, ProbeProtocol.TCP

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from analysis.dns.coredns import kubernetes_ttl, load_corefile, max_cache_seconds, trace_query, zone_forwards
+from meshproof.analysis.dns.coredns import kubernetes_ttl, load_corefile, max_cache_seconds, trace_query, zone_forwards
 
 COREFILE = """
 .:53 {

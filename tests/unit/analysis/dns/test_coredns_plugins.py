@@ -2,10 +2,10 @@
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.dns.config import judge_servers
-from analysis.dns.coredns import load_corefile
-from analysis.dns.coredns_plugins import parse_version
+from meshproof.analysis.dns.config import judge_servers
+from meshproof.analysis.dns.coredns import load_corefile
+from meshproof.analysis.dns.coredns_plugins import parse_version
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import change, perfect_dns, rewrite
 

@@ -5,11 +5,11 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.core.plan import Budgets
-from analysis.core.verdict import Outcome
-from analysis.dns import config, resolution
-from analysis.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
-from analysis.facts.repetition import Repetition
+from meshproof.analysis.dns import config, resolution
+from meshproof.model.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
+from meshproof.model.facts.repetition import Repetition
+from meshproof.model.plan import Budgets
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.dns.dns_world import admin_ssh_control, change, corefile, perfect_dns, rewrite, targets_of
 

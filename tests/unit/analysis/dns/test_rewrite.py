@@ -13,10 +13,10 @@ import dns.query
 import dns.rrset
 import pytest
 
-from analysis.dns.coredns import load_corefile, trace_query
-from analysis.facts import QueryPurpose
-from probes.agent.dns_messages import build_dns_query, parse_dns_response
-from probes.observers.dns.resolution import DnsQuery, read_dns_response
+from meshproof.analysis.dns.coredns import load_corefile, trace_query
+from meshproof.model.facts import QueryPurpose
+from meshproof.probes.agent.dns_messages import build_dns_query, parse_dns_response
+from meshproof.probes.observers.dns.resolution import DnsQuery, read_dns_response
 
 NAME, LOCAL, HOST = "db.sql.east.mesh", "db.sql.cluster.local", "127.0.0.1"
 SUFFIX = "rewrite name suffix east.mesh cluster.local"

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from analysis.facts import Probe, ProbeOutcome, ProbeProtocol, ProbeScope, scope_of
+from meshproof.model.facts import Probe, ProbeOutcome, ProbeProtocol, ProbeScope, scope_of
 from tests.unit.analysis.world import healthy_world
 
 MATRIX = healthy_world(regions=2, nodes=2, pods_per_node=2).reachability

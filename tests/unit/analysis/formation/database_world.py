@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import permutations
 from typing import Any, TypeVar
 
-from analysis.core.plan import Plan
-from analysis.facts import (
+from meshproof.analysis.formation.members import planned_members
+from meshproof.model.facts import (
     COCKROACHDB,
     POSTGRESQL,
     BindingSubject,
@@ -33,7 +33,7 @@ from analysis.facts import (
     VolumeClaim,
     Workloads,
 )
-from analysis.formation.members import planned_members
+from meshproof.model.plan import Plan
 
 GIB = 1 << 30
 IMAGE = "cockroachdb/cockroach:v23.2.5"

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB
-from analysis.formation.join_list import judge_join_lists
-from analysis.formation.scheduling import store_volumes
-from analysis.parsers.cockroach import join_variables, parse_start_command
-from analysis.parsers.shell import split_commands
+from meshproof.analysis.formation.join_list import judge_join_lists
+from meshproof.analysis.formation.scheduling import store_volumes
+from meshproof.analysis.parsers.cockroach import join_variables, parse_start_command
+from meshproof.analysis.parsers.shell import split_commands
+from meshproof.model.facts import COCKROACHDB
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
 

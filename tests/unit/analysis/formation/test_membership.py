@@ -4,12 +4,20 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.layer import Layer
-from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
-from analysis.facts.repetition import Repetition
-from analysis.formation import client_access, join_list, membership, namespaces, placement, scheduling, versions
-from analysis.formation.members import planned_members
+from meshproof.analysis.formation import (
+    client_access,
+    join_list,
+    membership,
+    namespaces,
+    placement,
+    scheduling,
+    versions,
+)
+from meshproof.analysis.formation.members import planned_members
+from meshproof.model.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
+from meshproof.model.facts.repetition import Repetition
+from meshproof.model.layer import Layer
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, postgresql, workloads
 

@@ -6,15 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB, POSTGRESQL, Database, Gap, Placement, Replica, ReplicationCount
-from analysis.formation.placement import (
+from meshproof.analysis.formation.placement import (
     critical_regions,
     judge_range_health,
     judge_replica_placement,
     judge_zone_goals,
     replica_layout,
 )
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL, Database, Gap, Placement, Replica, ReplicationCount
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import change, cockroachdb, postgresql
 

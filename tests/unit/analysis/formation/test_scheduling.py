@@ -4,10 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB, BindingSubject, DisruptionBudget, Gap, NodeCapacity, RoleBinding, StorageClass
-from analysis.formation.namespaces import judge_bindings, judge_namespaces
-from analysis.formation.scheduling import (
+from meshproof.analysis.formation.namespaces import judge_bindings, judge_namespaces
+from meshproof.analysis.formation.scheduling import (
     allowed_disruptions,
     judge_anti_affinity,
     judge_disruption_budget,
@@ -15,6 +13,16 @@ from analysis.formation.scheduling import (
     judge_pods_ready,
     judge_volumes,
 )
+from meshproof.model.facts import (
+    COCKROACHDB,
+    BindingSubject,
+    DisruptionBudget,
+    Gap,
+    NodeCapacity,
+    RoleBinding,
+    StorageClass,
+)
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation import database_world
 from tests.unit.analysis.formation.database_world import GIB, at, change, workloads

@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.facts import ZoneConfiguration
-from analysis.formation.zone_config import find_restricting_zone
+from meshproof.analysis.formation.zone_config import find_restricting_zone
+from meshproof.model.facts import ZoneConfiguration
 
 DEFAULT = """ALTER RANGE default CONFIGURE ZONE USING
 \trange_min_bytes = 134217728,

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from hypothesis import strategies as st
 
-from analysis.history.anomaly import AnomalyKind
-from analysis.history.bank import INITIAL_BALANCES
-from analysis.history.check import check_history
-from analysis.history.operation import BANK_ACCOUNTS, Operation, OperationResult, OperationType
+from meshproof.analysis.history.anomaly import AnomalyKind
+from meshproof.analysis.history.bank import INITIAL_BALANCES
+from meshproof.analysis.history.check import check_history
+from meshproof.model.facts.operation import BANK_ACCOUNTS, Operation, OperationResult, OperationType
 
 OK, FAILED, UNKNOWN = OperationResult.OK, OperationResult.FAILED, OperationResult.UNKNOWN
 EAST, WEST, SOUTH = "us-east-1", "us-west-1", "us-east-2"

@@ -8,12 +8,12 @@ from itertools import chain, combinations, permutations
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from analysis.history.anomaly import AnomalyKind
-from analysis.history.check import check_history
-from analysis.history.linearizable import first_nonlinearizable, observed_value
-from analysis.history.operation import Operation, OperationType
-from analysis.history.register import check_register
-from analysis.history.transfers import apply_transfers, is_reachable
+from meshproof.analysis.history.anomaly import AnomalyKind
+from meshproof.analysis.history.check import check_history
+from meshproof.analysis.history.linearizable import first_nonlinearizable, observed_value
+from meshproof.analysis.history.register import check_register
+from meshproof.analysis.history.transfers import apply_transfers, is_reachable
+from meshproof.model.facts.operation import Operation, OperationType
 from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, correct_histories, definite_anomalies
 
 FEW_EXAMPLES = settings(max_examples=30, deadline=None)

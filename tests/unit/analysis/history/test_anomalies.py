@@ -6,10 +6,10 @@ from itertools import chain
 
 import pytest
 
-from analysis.history.anomaly import AnomalyKind
-from analysis.history.bank import INITIAL_BALANCES
-from analysis.history.check import check_history
-from analysis.history.operation import OperationType
+from meshproof.analysis.history.anomaly import AnomalyKind
+from meshproof.analysis.history.bank import INITIAL_BALANCES
+from meshproof.analysis.history.check import check_history
+from meshproof.model.facts.operation import OperationType
 from tests.unit.analysis.history.histories import EAST, FAILED, OK, SOUTH, UNKNOWN, WEST, HistoryBuilder, kinds
 
 APPEND, READ_LEDGER, TRANSFER, READ_BANK = (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from hypothesis import given, settings
 
-from analysis.history.check import check_history
-from analysis.history.operation import OperationType
+from meshproof.analysis.history.check import check_history
+from meshproof.model.facts.operation import OperationType
 from tests.unit.analysis.history.histories import correct_histories, definite_anomalies
 
 REGISTERS = (OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET)

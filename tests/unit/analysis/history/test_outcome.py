@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.history.operation import OperationResult
-from analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
+from meshproof.analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
+from meshproof.model.facts.operation import OperationResult
 
 OK, FAILED, UNKNOWN = OperationResult.OK, OperationResult.FAILED, OperationResult.UNKNOWN
 

@@ -8,9 +8,15 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.core.plan import Encapsulation
-from analysis.core.verdict import Outcome
-from analysis.facts import (
+from meshproof.analysis.mtu.encapsulation import (
+    judge_encapsulated,
+    judge_external_tunnel_packets,
+    judge_no_pod_address_leak,
+    judge_tunnel_passes,
+    judge_tunnels_closed,
+    pcap_files,
+)
+from meshproof.model.facts import (
     Addressing,
     Capture,
     CapturedPacket,
@@ -25,14 +31,8 @@ from analysis.facts import (
     TunnelInterface,
     Underlay,
 )
-from analysis.mtu.encapsulation import (
-    judge_encapsulated,
-    judge_external_tunnel_packets,
-    judge_no_pod_address_leak,
-    judge_tunnel_passes,
-    judge_tunnels_closed,
-    pcap_files,
-)
+from meshproof.model.plan import Encapsulation
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import admin_ssh_control
 

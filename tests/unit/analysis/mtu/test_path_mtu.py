@@ -7,9 +7,16 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.core.plan import Encapsulation, UnderlayPlan
-from analysis.core.verdict import Outcome
-from analysis.facts import (
+from meshproof.analysis.mtu.path_mtu import (
+    judge_bulk_transfers,
+    judge_equal_mtu,
+    judge_mtu_headroom,
+    judge_no_flannel,
+    judge_no_ipip,
+    judge_pod_pmtu,
+    judge_same_encapsulation,
+)
+from meshproof.model.facts import (
     AddressPool,
     BulkTransfer,
     Gap,
@@ -21,16 +28,9 @@ from analysis.facts import (
     PayloadExchange,
     ProbeEndpoint,
 )
-from analysis.facts.mtu import DatabasePodMtu
-from analysis.mtu.path_mtu import (
-    judge_bulk_transfers,
-    judge_equal_mtu,
-    judge_mtu_headroom,
-    judge_no_flannel,
-    judge_no_ipip,
-    judge_pod_pmtu,
-    judge_same_encapsulation,
-)
+from meshproof.model.facts.mtu import DatabasePodMtu
+from meshproof.model.plan import Encapsulation, UnderlayPlan
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.world import healthy_world, remove_item
 
 WORLD = healthy_world()

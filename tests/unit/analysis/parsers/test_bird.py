@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
+from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 
 SAMPLES = Path(__file__).parent / "bird"
 BIRD_1_PROTOCOLS, BIRD_2_PROTOCOLS, BIRD_3_PROTOCOLS = [

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from analysis.parsers.cilium import CiliumParseError, KvstoreEntries, count_kvstore_entries
+from meshproof.analysis.parsers.cilium import CiliumParseError, KvstoreEntries, count_kvstore_entries
 
 EAST, WEST = "crdb-cilium-eastus", "crdb-cilium-westus"
 LABELS = f"k8s:app=demo;k8s:io.cilium.k8s.policy.cluster={EAST};k8s:io.kubernetes.pod.namespace=default;"

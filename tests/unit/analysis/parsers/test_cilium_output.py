@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from analysis.parsers.cilium import (
+from meshproof.analysis.parsers.cilium import (
     CiliumParseError,
     parse_health,
     parse_identities,

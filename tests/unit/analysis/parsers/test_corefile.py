@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.parsers.corefile import Position, ServerAddress, parse_corefile
+from meshproof.analysis.parsers.corefile import Position, ServerAddress, parse_corefile
 
 ROOT = """\
 .:53 {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from analysis.policy.model import Endpoint, Flow, Policy, World
+from meshproof.analysis.policy.model import Endpoint, Flow, Policy, World
 
 NS, CLUSTER, NS_LABELS = (
     "io.kubernetes.pod.namespace",

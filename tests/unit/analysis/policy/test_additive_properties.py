@@ -10,8 +10,8 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from analysis.policy.decide import Evaluator, dead_rules
-from analysis.policy.model import (
+from meshproof.analysis.policy.decide import Evaluator, dead_rules
+from meshproof.analysis.policy.model import (
     Endpoint,
     EndpointKind,
     Engine,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from analysis.policy.decide import Evaluator
-from analysis.policy.model import Engine
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.model import Engine
 from tests.unit.analysis.policy.vectors import FlowVector, flow_vectors
 
 VECTORS = [*flow_vectors(Engine.KUBERNETES), *flow_vectors(Engine.CILIUM)]

@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.plan import Cni
-from analysis.facts import PolicyObject
-from analysis.policy.decide import Evaluator
-from analysis.policy.judges.closed_world import remainder_findings
-from analysis.policy.judges.rules import judge_satisfiable
-from analysis.policy.model import Flow, Protocol
-from analysis.policy.read import world_of
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.judges.closed_world import remainder_findings
+from meshproof.analysis.policy.judges.rules import judge_satisfiable
+from meshproof.analysis.policy.model import Flow, Protocol
+from meshproof.analysis.policy.read import world_of
+from meshproof.model.facts import PolicyObject
+from meshproof.model.plan import Cni
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.test_lint import lint_texts
 from tests.unit.analysis.policy.test_remainder import (

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from analysis.policy.dead_rules import find_dead_additive_rules
-from analysis.policy.decide import Evaluator
-from analysis.policy.model import Engine, Flow, Protocol
+from meshproof.analysis.policy.dead_rules import find_dead_additive_rules
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.model import Engine, Flow, Protocol
 from tests.unit.analysis.policy.vectors import RawVector, build_vector_world, dead_rule_vectors
 
 VECTORS = [*dead_rule_vectors(Engine.KUBERNETES), *dead_rule_vectors(Engine.CILIUM)]

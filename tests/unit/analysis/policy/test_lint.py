@@ -10,13 +10,13 @@ from textwrap import dedent
 
 import pytest
 
-from analysis.policy.lint.findings import CHECKS, LintLevel
-from analysis.policy.lint.inventory import InventoryError, read_inventory
-from analysis.policy.lint.manifests import read_manifests
-from analysis.policy.lint.report import COLOURED, as_text
-from analysis.policy.lint.run import LintResult, lint
-from meshproof.cli import main
-from meshproof.commands.policy import CLEAN, FINDINGS, USAGE
+from meshproof.analysis.policy.lint.findings import CHECKS, LintLevel
+from meshproof.analysis.policy.lint.inventory import InventoryError, read_inventory
+from meshproof.analysis.policy.lint.manifests import read_manifests
+from meshproof.analysis.policy.lint.report import COLOURED, as_text
+from meshproof.analysis.policy.lint.run import LintResult, lint
+from meshproof.cli.commands.policy import CLEAN, FINDINGS, USAGE
+from meshproof.cli.main import main
 from tests.unit.analysis.policy.vectors import load_vectors
 
 SAMPLE = Path(__file__).parents[4] / "docs/guides/policy-sample.yaml"

@@ -6,9 +6,9 @@ from itertools import pairwise, permutations
 
 import pytest
 
-from analysis.policy.decide import Evaluator
-from analysis.policy.model import Endpoint, Engine, Flow, Protocol, World
-from analysis.policy.port_classes import partition_ports
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.model import Endpoint, Engine, Flow, Protocol, World
+from meshproof.analysis.policy.port_classes import partition_ports
 from tests.unit.analysis.policy.vectors import RawVector, build_vector_world, set_vectors
 
 PORTS = (26257, 8080)

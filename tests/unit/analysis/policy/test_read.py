@@ -9,11 +9,18 @@ from typing import Any
 
 import pytest
 
-from analysis.core.plan import Plan
-from analysis.facts import LabelledNamespace, Policies, PolicyEndpoint, PolicyObject, PolicyService, RemoteEndpoints
-from analysis.policy.decide import Evaluator
-from analysis.policy.model import Endpoint, EndpointKind, Engine, Flow, PolicyKind, Protocol
-from analysis.policy.read import world_of
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, Flow, PolicyKind, Protocol
+from meshproof.analysis.policy.read import world_of
+from meshproof.model.facts import (
+    LabelledNamespace,
+    Policies,
+    PolicyEndpoint,
+    PolicyObject,
+    PolicyService,
+    RemoteEndpoints,
+)
+from meshproof.model.plan import Plan
 from tests.unit.analysis.cilium_world import plan as cilium_plan
 from tests.unit.analysis.world import healthy_world as calico_mesh
 

@@ -6,16 +6,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from analysis.policy.decide import Evaluator
-from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, SERVICE_ACCOUNT, same_node
-from analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Protocol
-from analysis.policy.read import ApiObject, world_from
-from analysis.policy.remainder import flows
-from analysis.policy.remainder.allowed import build_chains
-from analysis.policy.remainder.peers import PeerClasses
-from analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
-from analysis.policy.remainder.search import compute_remainder
-from analysis.policy.selectors.satisfiable import selector_keys, solve
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, SERVICE_ACCOUNT, same_node
+from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Protocol
+from meshproof.analysis.policy.read import ApiObject, world_from
+from meshproof.analysis.policy.remainder import flows
+from meshproof.analysis.policy.remainder.allowed import build_chains
+from meshproof.analysis.policy.remainder.peers import PeerClasses
+from meshproof.analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
+from meshproof.analysis.policy.remainder.search import compute_remainder
+from meshproof.analysis.policy.selectors.satisfiable import selector_keys, solve
 from tests.unit.analysis.policy import test_additive_properties as union
 from tests.unit.analysis.policy.calico import test_against_reference as calico
 from tests.unit.analysis.policy.judges.policy_world import EAST, PLAN, address

@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from analysis.policy.model import (
+from meshproof.analysis.policy.model import (
     Endpoint,
     EndpointKind,
     Engine,

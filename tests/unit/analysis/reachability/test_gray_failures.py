@@ -8,11 +8,18 @@ from math import comb
 
 import pytest
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Encapsulation
-from analysis.core.statistics import binomial_tail, upper_bound
-from analysis.core.verdict import Outcome
-from analysis.facts import (
+from meshproof.analysis.reachability.database_paths import judge_database_ports, judge_database_routes
+from meshproof.analysis.reachability.idle import judge_conntrack, judge_idle
+from meshproof.analysis.reachability.localization import localize
+from meshproof.analysis.reachability.loss import judge_flows, judge_loss
+from meshproof.analysis.reachability.node_pairs import affordable_pairs, plan_pairs
+from meshproof.analysis.reachability.performance import (
+    judge_jitter,
+    judge_latency,
+    judge_node_throughput,
+    judge_throughput,
+)
+from meshproof.model.facts import (
     Conntrack,
     ConntrackTable,
     DatabasePorts,
@@ -29,12 +36,10 @@ from analysis.facts import (
     RttSample,
     ThroughputSample,
 )
-from analysis.reachability.database_paths import judge_database_ports, judge_database_routes
-from analysis.reachability.idle import judge_conntrack, judge_idle
-from analysis.reachability.localization import localize
-from analysis.reachability.loss import judge_flows, judge_loss
-from analysis.reachability.node_pairs import affordable_pairs, plan_pairs
-from analysis.reachability.performance import judge_jitter, judge_latency, judge_node_throughput, judge_throughput
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Encapsulation
+from meshproof.model.statistics import binomial_tail, upper_bound
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico
 
 PLAN = aws_calico("lab").plan

@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import AgentHealth, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
-from analysis.reachability.matrix import (
+from meshproof.analysis.reachability.matrix import (
     judge_between_clusters,
     judge_inside_clusters,
     judge_node_pairs,
     judge_source_preserved,
 )
-from analysis.reachability.sampling import choose_pairs
+from meshproof.analysis.reachability.sampling import choose_pairs
+from meshproof.model.facts import AgentHealth, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.world import World, healthy_world
 
 PODS_PER_NODE = 3

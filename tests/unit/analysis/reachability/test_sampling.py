@@ -8,7 +8,7 @@ from itertools import permutations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from analysis.reachability.sampling import choose_pairs
+from meshproof.analysis.reachability.sampling import choose_pairs
 
 NODES = st.lists(st.integers(1, 6), min_size=2, max_size=8)
 """The number of pods on each node."""

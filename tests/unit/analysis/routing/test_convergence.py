@@ -7,10 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.layer import Layer
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap
-from analysis.routing.convergence import (
+from meshproof.analysis.routing.convergence import (
     ConvergenceHistory,
     ExpectedChange,
     Sample,
@@ -18,6 +15,9 @@ from analysis.routing.convergence import (
     build_timeline,
     judge_convergence,
 )
+from meshproof.model.facts import Gap
+from meshproof.model.layer import Layer
+from meshproof.model.verdict import Outcome
 
 BUDGET = timedelta(seconds=15)
 BLOCK = "192.168.10.0/26"

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.addressing import allocation
-from analysis.core.plan import Cni, Encapsulation
-from analysis.core.verdict import Outcome
-from analysis.facts import (
+from meshproof.analysis.addressing import allocation
+from meshproof.analysis.routing import native
+from meshproof.analysis.underlay import vpc
+from meshproof.analysis.underlay.security_groups import rules
+from meshproof.model.facts import (
     Addressing,
     CloudRoute,
     FibRoute,
@@ -20,10 +21,9 @@ from analysis.facts import (
     Traceroute,
     Underlay,
 )
-from analysis.routing import native
-from analysis.underlay import vpc
-from analysis.underlay.security_groups import rules
-from probes.observers.native import read_addressing, read_datapath
+from meshproof.model.plan import Cni, Encapsulation
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.native import read_addressing, read_datapath
 from tests.unit.analysis.underlay.cloud_world import aws
 from tests.unit.analysis.world import address, healthy_world, network
 

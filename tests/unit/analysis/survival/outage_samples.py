@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from analysis.core.fleet import OutageMode
-from analysis.core.plan import Budgets
-from analysis.facts.database import Database, DatabaseNode, Placement, Replica
-from analysis.facts.outage import Milestone, Outage, OutageEvent, PathSample, PodTermination, ReadinessSample
-from analysis.facts.workloads import DatabasePod
-from analysis.history.operation import Operation, OperationResult, OperationType
+from meshproof.model.facts.database import Database, DatabaseNode, Placement, Replica
+from meshproof.model.facts.operation import Operation, OperationResult, OperationType
+from meshproof.model.facts.outage import Milestone, Outage, OutageEvent, PathSample, PodTermination, ReadinessSample
+from meshproof.model.facts.workloads import DatabasePod
+from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import Budgets
 from tests.topologies import aws_calico
 
 # The timelines below assume the default RTO of 30 s, not the lab's.

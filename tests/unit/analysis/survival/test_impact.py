@@ -5,12 +5,12 @@ from itertools import combinations, product
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB, Gap, Impact, Placement, Replica, SurvivalGoal, ZoneConfiguration
-from analysis.formation.placement import judge_replica_placement, judge_zone_goals, survival_table
-from analysis.survival.failover import judge_primary_lost
-from analysis.survival.impact import missing_acceptance, predict_impact
+from meshproof.analysis.formation.placement import judge_replica_placement, judge_zone_goals, survival_table
+from meshproof.analysis.survival.failover import judge_primary_lost
+from meshproof.analysis.survival.impact import missing_acceptance, predict_impact
+from meshproof.model.facts import COCKROACHDB, Gap, Impact, Placement, Replica, SurvivalGoal, ZoneConfiguration
+from meshproof.model.fleet import OutageMode
+from meshproof.model.verdict import Outcome
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import cockroachdb, postgresql
 from tests.unit.analysis.survival.outage_samples import outage

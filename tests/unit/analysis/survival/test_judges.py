@@ -7,18 +7,23 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap
-from analysis.facts.database import Placement, Replica, SurvivalGoal
-from analysis.facts.outage import Impact, Milestone, OutageEvent, PathSample, PodTermination
-from analysis.history.operation import OperationResult, OperationType
-from analysis.survival.availability import format_errors
-from analysis.survival.control_plane import judge_control_plane, judge_no_restarts, judge_routing
-from analysis.survival.downtime import downtime_rows
-from analysis.survival.failover import judge_client_failover, judge_isolation, judge_pods_lost, judge_primary_lost
-from analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
-from analysis.survival.recovery import judge_durability, judge_rejoin, judge_shutdown
+from meshproof.analysis.survival.availability import format_errors
+from meshproof.analysis.survival.control_plane import judge_control_plane, judge_no_restarts, judge_routing
+from meshproof.analysis.survival.downtime import downtime_rows
+from meshproof.analysis.survival.failover import (
+    judge_client_failover,
+    judge_isolation,
+    judge_pods_lost,
+    judge_primary_lost,
+)
+from meshproof.analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
+from meshproof.analysis.survival.recovery import judge_durability, judge_rejoin, judge_shutdown
+from meshproof.model.facts import Gap
+from meshproof.model.facts.database import Placement, Replica, SurvivalGoal
+from meshproof.model.facts.operation import OperationResult, OperationType
+from meshproof.model.facts.outage import Impact, Milestone, OutageEvent, PathSample, PodTermination
+from meshproof.model.fleet import OutageMode
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.survival.outage_samples import (
     DATABASE,
     EFFECTIVE,

@@ -2,10 +2,10 @@
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.core.verdict import Outcome
-from analysis.survival.failover import judge_isolation
-from analysis.survival.quorum import judge_no_split_brain
+from meshproof.analysis.survival.failover import judge_isolation
+from meshproof.analysis.survival.quorum import judge_no_split_brain
+from meshproof.model.fleet import OutageMode
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.survival.outage_samples import PLAN, outage
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from analysis.history.operation import Operation, OperationResult, OperationType
-from analysis.survival.stalls import longest_idle, longest_stall
+from meshproof.analysis.survival.stalls import longest_idle, longest_stall
+from meshproof.model.facts.operation import Operation, OperationResult, OperationType
 
 
 def build_history(*operations):

@@ -5,9 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import DatabasePort, Gap, LoginKind
-from analysis.tls.authentication import (
+from meshproof.analysis.tls.authentication import (
     chains_to,
     judge_console,
     judge_credentials,
@@ -17,6 +15,8 @@ from analysis.tls.authentication import (
     judge_plaintext,
     matches_hostname,
 )
+from meshproof.model.facts import DatabasePort, Gap, LoginKind
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.tls.tls_world import (
     AT,
     EAST,

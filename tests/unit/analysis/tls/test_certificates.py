@@ -5,9 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap, SecretEntry
-from analysis.tls.certificates import (
+from meshproof.analysis.tls.certificates import (
     judge_ca_bundles,
     judge_ca_key,
     judge_key_modes,
@@ -18,6 +16,8 @@ from analysis.tls.certificates import (
     judge_subjects,
     judge_validity,
 )
+from meshproof.model.facts import Gap, SecretEntry
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.tls.tls_world import (
     AT,
     CLIENT_SECRET,

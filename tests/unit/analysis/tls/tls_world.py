@@ -5,7 +5,8 @@ from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from ipaddress import IPv4Address
 
-from analysis.facts import (
+from meshproof.analysis.tls.certificates import planned_sans
+from meshproof.model.facts import (
     Certificate,
     DatabasePort,
     Login,
@@ -15,7 +16,6 @@ from analysis.facts import (
     SecretEntry,
     Tls,
 )
-from analysis.tls.certificates import planned_sans
 from tests.topologies import aws_calico
 
 AT = datetime(2026, 11, 22, 9, tzinfo=UTC)

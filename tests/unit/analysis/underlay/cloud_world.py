@@ -8,9 +8,11 @@ from functools import cache
 from ipaddress import IPv4Network
 from typing import Any
 
-from analysis.core.plan import Plan
-from analysis.core.verdict import Outcome, Verdict
-from analysis.facts import (
+from meshproof.analysis.underlay import vpc
+from meshproof.analysis.underlay.security_groups import rules as rulesets
+from meshproof.lab.network.cloud import gateway_name, peering_name, security_group
+from meshproof.lab.topology import AZURE, LabTopology
+from meshproof.model.facts import (
     Addressing,
     AddressPool,
     CloudNetworks,
@@ -26,10 +28,8 @@ from analysis.facts import (
     SecurityRule,
     Service,
 )
-from analysis.underlay import vpc
-from analysis.underlay.security_groups import rules as rulesets
-from lab.network.cloud import gateway_name, peering_name, security_group
-from lab.topology import AZURE, LabTopology
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Outcome, Verdict
 from tests.topologies import aws_calico, azure_cilium
 
 ANY_SOURCE = IPv4Network("0.0.0.0/0")

@@ -6,26 +6,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.core.fleet import VantageKind
-from analysis.core.plan import Cni
-from analysis.core.verdict import Outcome
-from analysis.facts import (
-    ClockOffset,
-    CloudNetworks,
-    ExternalPortProbe,
-    Gap,
-    Instance,
-    KernelSetting,
-    Pod,
-    PortRole,
-    ProbeOutcome,
-    ProbeProtocol,
-    Service,
-    Traceroute,
-    Underlay,
-    UnderlayPortProbe,
-)
-from analysis.underlay.nodes import (
+from meshproof.analysis.underlay.nodes import (
     PeeringLoss,
     PeeringPhase,
     RegionPing,
@@ -41,7 +22,26 @@ from analysis.underlay.nodes import (
     judge_private_paths,
     judge_reflector_ports,
 )
-from analysis.underlay.ports import CONTROL_PLANE, TYPHA_LABEL, plan_port_probes
+from meshproof.analysis.underlay.ports import CONTROL_PLANE, TYPHA_LABEL, plan_port_probes
+from meshproof.model.facts import (
+    ClockOffset,
+    CloudNetworks,
+    ExternalPortProbe,
+    Gap,
+    Instance,
+    KernelSetting,
+    Pod,
+    PortRole,
+    ProbeOutcome,
+    ProbeProtocol,
+    Service,
+    Traceroute,
+    Underlay,
+    UnderlayPortProbe,
+)
+from meshproof.model.fleet import VantageKind
+from meshproof.model.plan import Cni
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.world import healthy_world, remove_item, where
 
 OPEN, REFUSED, DROPPED = ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.DROPPED

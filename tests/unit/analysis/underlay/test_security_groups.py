@@ -8,9 +8,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from analysis.facts import SecurityGroup, SecurityRule
-from analysis.underlay.security_groups.evaluation import RuleDecision, decide, flows_of
-from analysis.underlay.security_groups.flow_sets import (
+from meshproof.analysis.underlay.security_groups.evaluation import RuleDecision, decide, flows_of
+from meshproof.analysis.underlay.security_groups.flow_sets import (
     ANYWHERE,
     ICMP,
     IPIP,
@@ -24,6 +23,7 @@ from analysis.underlay.security_groups.flow_sets import (
     summarize_intervals,
     union,
 )
+from meshproof.model.facts import SecurityGroup, SecurityRule
 
 ALL_FLOWS = flows([ANYWHERE])
 

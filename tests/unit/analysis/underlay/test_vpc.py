@@ -8,12 +8,12 @@ from dataclasses import dataclass, fields, replace
 import pytest
 from pydantic import TypeAdapter
 
-from analysis.core.layer import Layer
-from analysis.core.plan import Encapsulation
-from analysis.core.verdict import Outcome
-from analysis.facts import CloudRoute, CloudVpc, Gap, Instance, RouteTarget, SecurityRule
-from analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
-from analysis.underlay.subnets import scope_to_nodes
+from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
+from meshproof.analysis.underlay.subnets import scope_to_nodes
+from meshproof.model.facts import CloudRoute, CloudVpc, Gap, Instance, RouteTarget, SecurityRule
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Encapsulation
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, CloudWorld, aws, azure, verdicts, violated
 from tests.unit.analysis.world import address, network, remove_item, where
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from lab.calico import bird
+from meshproof.lab.calico import bird
 
 GREETING = b"0001 BIRD 2.0.12 ready.\n"
 

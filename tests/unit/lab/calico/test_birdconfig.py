@@ -8,8 +8,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from lab.calico.birdconfig import node_sessions, render
-from lab.calico.resources import BgpConfiguration, BgpPeer, BlockAffinity
+from meshproof.lab.calico.birdconfig import node_sessions, render
+from meshproof.lab.calico.resources import BgpConfiguration, BgpPeer, BlockAffinity
 
 
 @pytest.fixture

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from lab.calico import credentials
-from lab.calico.birdconfig import node_sessions, render
-from lab.calico.operator import check_workloads
-from lab.calico.resources import BadObjectError, SecretKeyRef, read_passwords
-from lab.calico.typha import RemoteConfigError, read_access
-from lab.kube.pki import create_cluster_pki
+from meshproof.lab.calico import credentials
+from meshproof.lab.calico.birdconfig import node_sessions, render
+from meshproof.lab.calico.operator import check_workloads
+from meshproof.lab.calico.resources import BadObjectError, SecretKeyRef, read_passwords
+from meshproof.lab.calico.typha import RemoteConfigError, read_access
+from meshproof.lab.kube.pki import create_cluster_pki
 
 
 @pytest.fixture(scope="module")

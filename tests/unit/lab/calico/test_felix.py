@@ -4,9 +4,9 @@ import re
 from dataclasses import replace
 from ipaddress import IPv4Network
 
-from lab.calico import felix
-from lab.calico.felix import Dataplane, desired_state, filter_table
-from lab.calico.resources import FelixConfiguration, read_felix_configuration
+from meshproof.lab.calico import felix
+from meshproof.lab.calico.felix import Dataplane, desired_state, filter_table
+from meshproof.lab.calico.resources import FelixConfiguration, read_felix_configuration
 
 
 def members(rules: str, name: str) -> set[str]:

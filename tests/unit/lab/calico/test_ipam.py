@@ -6,9 +6,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.calico.ipam import AllocationOwner, Ipam, NoAddressError, allocate, ordinals, release
-from lab.calico.resources import block_affinity, empty_block
-from lab.kube.client import Change, ChangeKind, Conflict
+from meshproof.lab.calico.ipam import AllocationOwner, Ipam, NoAddressError, allocate, ordinals, release
+from meshproof.lab.calico.resources import block_affinity, empty_block
+from meshproof.lab.kube.client import Change, ChangeKind, Conflict
 
 A = AllocationOwner("handle-a", "default", "a", "node-1")
 FIRST = IPv4Network("192.168.0.4/30")

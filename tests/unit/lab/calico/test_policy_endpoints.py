@@ -4,9 +4,9 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from lab.calico.policy.endpoints import pod_endpoints
-from lab.calico.policy.remote import RemoteEndpointCache
-from lab.kube.client import NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, ChangeKind
+from meshproof.lab.calico.policy.endpoints import pod_endpoints
+from meshproof.lab.calico.policy.remote import RemoteEndpointCache
+from meshproof.lab.kube.client import NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, ChangeKind
 
 NAMESPACE = {"metadata": {"name": "web", "labels": {"team": "front"}}}
 ACCOUNT = {"metadata": {"name": "shop", "namespace": "web", "labels": {"tier": "1"}}}

@@ -2,10 +2,10 @@
 
 import pytest
 
-from lab.calico.policy.objects import read_network_set, read_policy
-from lab.calico.policy.seed import isolation_policy, objects
-from lab.topology import aws_calico, azure_cilium
-from provision.lab_options import PolicyPeers
+from meshproof.lab.calico.policy.objects import read_network_set, read_policy
+from meshproof.lab.calico.policy.seed import isolation_policy, objects
+from meshproof.lab.topology import aws_calico, azure_cilium
+from meshproof.provision.lab_options import PolicyPeers
 
 LAB = aws_calico("lab")
 EAST, OHIO, _ = LAB.regions

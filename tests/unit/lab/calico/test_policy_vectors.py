@@ -4,11 +4,11 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.policy.model import Endpoint, EndpointKind, Engine, World
-from lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint, selectable_set
-from lab.calico.policy.endpoints import inherited_labels, pod_endpoints
-from lab.calico.policy.kubernetes import read_network_policy
-from lab.calico.policy.objects import (
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, World
+from meshproof.lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint, selectable_set
+from meshproof.lab.calico.policy.endpoints import inherited_labels, pod_endpoints
+from meshproof.lab.calico.policy.kubernetes import read_network_policy
+from meshproof.lab.calico.policy.objects import (
     NAMESPACE_LABEL,
     NAMESPACE_PREFIX,
     builtin_tiers,
@@ -16,7 +16,7 @@ from lab.calico.policy.objects import (
     read_policy,
     read_tier,
 )
-from lab.policy.rules import FilterAction, FilterChain, PacketMatch
+from meshproof.lab.policy.rules import FilterAction, FilterChain, PacketMatch
 from tests.unit.analysis.policy.vectors import flow_vectors
 
 HOSTS = (EndpointKind.NODE, EndpointKind.HOST_POD)

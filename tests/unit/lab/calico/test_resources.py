@@ -4,7 +4,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from lab.calico.resources import (
+from meshproof.lab.calico.resources import (
     BadObjectError,
     read_all,
     read_bgp_configuration,

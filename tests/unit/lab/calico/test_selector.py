@@ -2,7 +2,7 @@
 
 import pytest
 
-from lab.calico.selector import CalicoSelectorError, parse_selector
+from meshproof.lab.calico.selector import CalicoSelectorError, parse_selector
 
 REFLECTOR = {"route-reflector": "true", "kubernetes.io/os": "linux"}
 WORKER = {"kubernetes.io/os": "linux"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cilium.state import (
+from meshproof.lab.cilium.state import (
     AgentState,
     Backend,
     ControllerState,

@@ -4,9 +4,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.cilium import datapath
-from lab.cilium.state import TunnelEntry
-from lab.runtime.kernel import KernelError
+from meshproof.lab.cilium import datapath
+from meshproof.lab.cilium.state import TunnelEntry
+from meshproof.lab.runtime.kernel import KernelError
 
 ROUTER, POD_CIDR = IPv4Address("10.10.0.1"), IPv4Network("10.10.0.0/24")
 SETTINGS = {"cluster-pool-ipv4-cidr": "10.10.0.0/16 10.20.0.0/16"}

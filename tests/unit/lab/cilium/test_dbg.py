@@ -10,15 +10,15 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from analysis.parsers import cilium as parsers
-from analysis.parsers.kvstoremesh import parse_troubleshoot
-from lab.cilium.api import CliRequest
-from lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
-from lab.cilium.dbg.command import run_command
-from lab.cilium.dbg.commandline import parse
-from lab.cilium.etcd import EtcdClient
-from lab.cilium.remote import KvstoreAccess
-from lab.cilium.state import NodeHealth
+from meshproof.analysis.parsers import cilium as parsers
+from meshproof.analysis.parsers.kvstoremesh import parse_troubleshoot
+from meshproof.lab.cilium.api import CliRequest
+from meshproof.lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
+from meshproof.lab.cilium.dbg.command import run_command
+from meshproof.lab.cilium.dbg.commandline import parse
+from meshproof.lab.cilium.etcd import EtcdClient
+from meshproof.lab.cilium.remote import KvstoreAccess
+from meshproof.lab.cilium.state import NodeHealth
 from tests.cases.real_cilium.test_cluster_mesh import captured
 from tests.unit.analysis.parsers.test_cilium_output import SAMPLES
 from tests.unit.lab.cilium.sample_state import EAST, NORTH, WEST, agent_state

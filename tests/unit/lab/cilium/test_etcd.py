@@ -15,24 +15,24 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.parsers.cilium import without_logs
-from lab.cilium import keys, pki
-from lab.cilium.clustermesh_apiserver import ETCD_COMMAND, KvstoreSyncer, initialise
-from lab.cilium.connection import (
+from meshproof.analysis.parsers.cilium import without_logs
+from meshproof.lab.cilium import keys, pki
+from meshproof.lab.cilium.clustermesh_apiserver import ETCD_COMMAND, KvstoreSyncer, initialise
+from meshproof.lab.cilium.connection import (
     BadCertificateError,
     EtcdTarget,
     EtcdUnreachableError,
     PermissionDeniedError,
     TlsCredentials,
 )
-from lab.cilium.dbg.commandline import parse
-from lab.cilium.dbg.kvstore import run_kvstore
-from lab.cilium.etcd import EtcdClient, KeyValue
-from lab.cilium.names import ADMIN_SECRET, kvstore_host
-from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
-from lab.cilium.settings import EtcdSettings
-from lab.cilium.state import NodeSource
-from lab.runtime.host import search_path
+from meshproof.lab.cilium.dbg.commandline import parse
+from meshproof.lab.cilium.dbg.kvstore import run_kvstore
+from meshproof.lab.cilium.etcd import EtcdClient, KeyValue
+from meshproof.lab.cilium.names import ADMIN_SECRET, kvstore_host
+from meshproof.lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
+from meshproof.lab.cilium.settings import EtcdSettings
+from meshproof.lab.cilium.state import NodeSource
+from meshproof.lab.runtime.host import search_path
 from tests.shared_lab import skip_without_lab
 from tests.unit.lab.cilium.sample_state import EAST, WEST, node
 

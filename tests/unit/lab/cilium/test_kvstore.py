@@ -8,14 +8,14 @@ from pathlib import PurePosixPath
 
 import pytest
 
-from lab.cilium import keys
-from lab.cilium.connection import EtcdRequestError
-from lab.cilium.endpoints import ClusterInfo, identity_labels
-from lab.cilium.etcd import KeyEvent, KeyValue, RangeResult, prefix_end
-from lab.cilium.health import checksum
-from lab.cilium.remote import ClusterIds, RemoteCache
-from lab.cilium.settings import EtcdSettings, SettingsError, read_settings
-from lab.cilium.state import Backend, NodeSource
+from meshproof.lab.cilium import keys
+from meshproof.lab.cilium.connection import EtcdRequestError
+from meshproof.lab.cilium.endpoints import ClusterInfo, identity_labels
+from meshproof.lab.cilium.etcd import KeyEvent, KeyValue, RangeResult, prefix_end
+from meshproof.lab.cilium.health import checksum
+from meshproof.lab.cilium.remote import ClusterIds, RemoteCache
+from meshproof.lab.cilium.settings import EtcdSettings, SettingsError, read_settings
+from meshproof.lab.cilium.state import Backend, NodeSource
 from tests.unit.lab.cilium.sample_state import WEST, node
 
 

@@ -2,8 +2,8 @@
 
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cilium.load_balancer import proxy_table, service_ports
-from lab.cluster.global_services import RemoteEndpoint
+from meshproof.lab.cilium.load_balancer import proxy_table, service_ports
+from meshproof.lab.cluster.global_services import RemoteEndpoint
 
 PODS = IPv4Network("192.168.0.0/18")
 

@@ -4,9 +4,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.cilium.cni import NodeAddressing, device_name, node_addressing
-from lab.cilium.operator import ClusterPool, NodeAllocation, allocation_error, read_allocation, read_pool
-from lab.cilium.seed import cilium_node
+from meshproof.lab.cilium.cni import NodeAddressing, device_name, node_addressing
+from meshproof.lab.cilium.operator import ClusterPool, NodeAllocation, allocation_error, read_allocation, read_pool
+from meshproof.lab.cilium.seed import cilium_node
 
 POOL = ClusterPool((IPv4Network("10.10.0.0/22"),), 24)
 

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 import yaml
 
-from lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementSettings, translate
-from lab.cilium.policy.ipcache import PolicyIpcache
-from lab.cilium.policy.kubernetes import read_network_policy
-from lab.cilium.policy.model import PolicySemantics, RuleDirection
-from lab.cilium.policy.parser import read_policy
-from lab.policy.rules import FilterAction, FilterChain, PacketMatch
+from meshproof.lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementSettings, translate
+from meshproof.lab.cilium.policy.ipcache import PolicyIpcache
+from meshproof.lab.cilium.policy.kubernetes import read_network_policy
+from meshproof.lab.cilium.policy.model import PolicySemantics, RuleDirection
+from meshproof.lab.cilium.policy.parser import read_policy
+from meshproof.lab.policy.rules import FilterAction, FilterChain, PacketMatch
 
 VECTORS = Path(__file__).parents[2] / "analysis" / "policy" / "vectors.yaml"
 SUPPORTED_KINDS = {"cilium", "ccnp", "knp"}

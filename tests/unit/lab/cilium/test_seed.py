@@ -6,10 +6,10 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from lab.cilium import credentials
-from lab.cluster.dns import corefile
-from lab.kubeadm import workloads
-from lab.topology import azure_cilium
+from meshproof.lab.cilium import credentials
+from meshproof.lab.cluster.dns import corefile
+from meshproof.lab.kubeadm import workloads
+from meshproof.lab.topology import azure_cilium
 
 LAB = azure_cilium("unit", nodes=3)
 

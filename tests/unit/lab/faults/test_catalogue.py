@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from lab.faults import CATALOGUES, catalogue
-from lab.topology import TOPOLOGIES
+from meshproof.lab.faults import CATALOGUES, catalogue
+from meshproof.lab.topology import TOPOLOGIES
+from meshproof.model.catalogue import load_catalogue
 
 ROOT = Path(__file__).parents[4]
 CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}

@@ -4,11 +4,11 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.facts import SecurityRule
-from lab.faults.model import CommandOutput, FaultError
-from lab.faults.steps import cloud
-from lab.faults.underlay.cloud import faults
-from lab.topology import aws_calico, azure_cilium
+from meshproof.lab.faults.model import CommandOutput, FaultError
+from meshproof.lab.faults.steps import cloud
+from meshproof.lab.faults.underlay.cloud import faults
+from meshproof.lab.topology import aws_calico, azure_cilium
+from meshproof.model.facts import SecurityRule
 
 LISTING = """\
 table bridge vpc {

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from lab.faults.model import CommandOutput, FaultError
-from lab.faults.steps.database import FilterStandby
-from lab.topology import azure_cilium
+from meshproof.lab.faults.model import CommandOutput, FaultError
+from meshproof.lab.faults.steps.database import FilterStandby
+from meshproof.lab.topology import azure_cilium
 
 PLAN = azure_cilium("faults").plan
 FIRST, SECOND, THIRD = (region.name for region in PLAN.regions)

@@ -1,6 +1,6 @@
 """Tests that root cause analysis finds the layer of each fault from its recorded violations.
 
-`violations.json` lists, by profile and fault, the requirements violated in a run of `tools/prove.py`. The suffix
+`violations.json` lists, by profile and fault, the requirements violated in a run of `lab/tools/prove.py`. The suffix
 `@layer` is the layer that the judge reported.
 """
 
@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.layer import Layer
-from analysis.diagnosis.root_cause import Violation, find_root_cause
-from lab.faults import CATALOGUES
+from meshproof.analysis.diagnosis.root_cause import Violation, find_root_cause
+from meshproof.lab.faults import CATALOGUES
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.layer import Layer
 
 VIOLATIONS: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("violations.json").read_text())
 MIN_ACCURACY = 0.95

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from lab.faults.model import FaultError, Patch
-from lab.faults.steps.objects import EditObject
+from meshproof.lab.faults.model import FaultError, Patch
+from meshproof.lab.faults.steps.objects import EditObject
 
 STORED = {"spec": {"replicas": 1, "ports": [{"port": 53, "protocol": "UDP"}]}}
 UNCHANGED = SimpleNamespace(get=lambda *_: STORED, patch=lambda *_: None)

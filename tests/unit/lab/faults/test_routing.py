@@ -2,9 +2,9 @@
 
 import pytest
 
-from lab.faults.model import CommandOutput
-from lab.faults.steps.calico.bird import EditBirdConfig, rejects_after_restart
-from lab.topology import aws_calico
+from meshproof.lab.faults.model import CommandOutput
+from meshproof.lab.faults.steps.calico.bird import EditBirdConfig, rejects_after_restart
+from meshproof.lab.topology import aws_calico
 
 EAST, OHIO, _ = aws_calico("faults").regions
 NODE, BLOCK = EAST.nodes[-1], OHIO.nodes[1].block

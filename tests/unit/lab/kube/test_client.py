@@ -13,7 +13,7 @@ import pytest
 from aiohttp import web
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from lab.kube.client import (
+from meshproof.lab.kube.client import (
     DEPLOYMENTS,
     NODES,
     PODS,
@@ -26,7 +26,7 @@ from lab.kube.client import (
     Reflector,
     Unreachable,
 )
-from provision.pki import CertificateAuthority
+from meshproof.provision.pki import CertificateAuthority
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ import stat
 
 import pytest
 
-from lab.kube.pki import create_cluster_pki, write_kubeconfig
-from lab.runtime.identities import ADMIN, IDENTITIES, VERIFIER, service_account
+from meshproof.lab.kube.pki import create_cluster_pki, write_kubeconfig
+from meshproof.lab.runtime.identities import ADMIN, IDENTITIES, VERIFIER, service_account
 
 
 @pytest.fixture

@@ -6,18 +6,18 @@ import tarfile
 
 import pytest
 
-from analysis.core.plan import Cni
-from analysis.facts import COCKROACHDB, POSTGRESQL
-from lab.kubeadm import addons, workloads
-from lab.kubeadm.settings import KubeadmSettings
-from lab.launcher import database_engine, select_cni
-from lab.runtime.paths import LabFolder
-from lab.topology import aws_calico, azure_cilium, kubeadm, topology_from_spec
-from provision.addons.stage import check_addons, check_node_counts, selected_addons
-from provision.errors import ProvisionError
-from provision.lab_options import IMAGES_VARIABLE
-from provision.progress import NoProgress
-from provision.providers.lab import lab_environment
+from meshproof.lab.kubeadm import addons, workloads
+from meshproof.lab.kubeadm.settings import KubeadmSettings
+from meshproof.lab.launcher import database_engine, select_cni
+from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.topology import aws_calico, azure_cilium, kubeadm, topology_from_spec
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.model.plan import Cni
+from meshproof.provision.addons.stage import check_addons, check_node_counts, selected_addons
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.lab_options import IMAGES_VARIABLE
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.providers.lab import lab_environment
 
 CALICO = addons.CNIS[Cni.CALICO_BGP]
 

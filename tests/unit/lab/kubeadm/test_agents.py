@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from lab.kubeadm import agents
-from lab.topology import aws_calico, azure_cilium, kubeadm, with_real_cni
+from meshproof.lab.kubeadm import agents
+from meshproof.lab.topology import aws_calico, azure_cilium, kubeadm, with_real_cni
 
 
 @pytest.mark.parametrize(

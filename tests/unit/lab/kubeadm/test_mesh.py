@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from lab.kubeadm import cni_plugin, mesh
-from lab.runtime import netns
-from lab.topology import aws_calico
+from meshproof.lab.kubeadm import cni_plugin, mesh
+from meshproof.lab.runtime import netns
+from meshproof.lab.topology import aws_calico
 from tests.cases.real_calico import captured_mesh
 
 LAB = aws_calico("x")
@@ -68,10 +68,10 @@ def test_late_del_keeps_the_successor_connected(cni):
 
 
 def test_plugin_relays_the_call_and_the_error_status(tmp_path):
-    script = f"from lab.kubeadm import cni_plugin as p; p.SOCKET = {str(tmp_path / 's')!r}; raise SystemExit(p.main())"
+    script = f"import {cni_plugin.__name__} as p; p.SOCKET = {str(tmp_path / 's')!r}; raise SystemExit(p.main())"
 
     async def call(command):
-        variables = {"CNI_COMMAND": command, "PYTHONPATH": str(Path(cni_plugin.__file__).parents[2])}
+        variables = {"CNI_COMMAND": command, "PYTHONPATH": str(Path(cni_plugin.__file__).parents[3])}
         plugin = await asyncio.create_subprocess_exec(sys.executable, "-c", script, env=variables, stdout=PIPE)
         output, _ = await plugin.communicate()
         return plugin.returncode, json.loads(output)

@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from lab.kubeadm import images, ipip, workloads
-from lab.topology import aws_calico, azure_cilium, kubeadm
-from provision.errors import ProvisionError
+from meshproof.lab.kubeadm import images, ipip, workloads
+from meshproof.lab.topology import aws_calico, azure_cilium, kubeadm
+from meshproof.provision.errors import ProvisionError
 
 
 @pytest.mark.parametrize(("build", "count"), [(kubeadm, 4), (aws_calico, 7), (azure_cilium, 7)])

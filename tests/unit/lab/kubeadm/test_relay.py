@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from lab.kubeadm import relay
+from meshproof.lab.kubeadm import relay
 
 LOOPBACK = "127.0.0.1"
 PLENTY = bytes(range(256)) * 4096

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from lab.kubeadm import rootfs
-from provision.errors import ProvisionError
-from provision.progress import NoProgress
+from meshproof.lab.kubeadm import rootfs
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.progress import NoProgress
 
 
 class Sources:

@@ -5,9 +5,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.facts import RouteTarget, SecurityRule
-from lab.network import cloud, cloud_facts
-from lab.topology import aws_calico, azure_cilium
+from meshproof.lab.network import cloud, cloud_facts
+from meshproof.lab.topology import aws_calico, azure_cilium
+from meshproof.model.facts import RouteTarget, SecurityRule
 
 AWS, AZURE = aws_calico("unit", nodes=2), azure_cilium("unit", nodes=2)
 ADMIN, ANY_SOURCE = (IPv4Network("198.51.100.20/32"),), (IPv4Network("0.0.0.0/0"),)

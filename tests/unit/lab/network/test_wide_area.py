@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from lab.network.wide_area import PATH_DELAYS, path_of
-from lab.topology import aws_calico, topology_from_spec
+from meshproof.lab.network.wide_area import PATH_DELAYS, path_of
+from meshproof.lab.topology import aws_calico, topology_from_spec
 
 IPIP, TCP, UDP = 4, 6, 17
 MORE_FRAGMENTS = 0x2000

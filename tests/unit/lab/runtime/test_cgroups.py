@@ -5,8 +5,8 @@ from datetime import timedelta
 
 import pytest
 
-from lab.faults.control import wait_for
-from lab.runtime import cgroups
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.runtime import cgroups
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from lab.runtime import host
+from meshproof.lab.runtime import host
 from tests.programs import LAB_PATH
 
 on_debian = pytest.mark.skipif(not shutil.which("dpkg-query"), reason="needs dpkg")
@@ -35,14 +35,14 @@ def test_user_is_given_the_command_under_sudo(monkeypatch):
     monkeypatch.setattr("sys.argv", ["pytest"])
     monkeypatch.setattr("sys.orig_argv", ["python", "-m", "pytest", "-k", "a b"])
 
-    assert f"tools/as-root.sh {sys.executable} -m pytest -k 'a b'\n" in refusal()
+    assert f".ci/as-root.sh {sys.executable} -m pytest -k 'a b'\n" in refusal()
     assert "meshproof demo" in refusal()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_container_is_refused_before_anything_is_installed(pytestconfig):
     without_privileges = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-all"]
-    without_packages = [sys.executable, "-S", "-m", "lab.runtime.host"]
+    without_packages = [sys.executable, "-S", "-m", "meshproof.lab.runtime.host"]
     result = subprocess.run(
         [*without_privileges, *without_packages], cwd=pytestconfig.rootpath, capture_output=True, text=True
     )

@@ -1,6 +1,6 @@
 """The start-up stages of a lab."""
 
-from lab.runtime.stages import Stage, StageRecord, milestones, record
+from meshproof.lab.runtime.stages import Stage, StageRecord, milestones, record
 
 
 def test_failure_is_final(tmp_path):

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from probes.database import relay
-from probes.runtime.agent_bundle import agent_source
-from probes.runtime.agent_client import BOOT
+from meshproof.probes.database import relay
+from meshproof.probes.runtime.agent_bundle import agent_source
+from meshproof.probes.runtime.agent_client import BOOT
 
 LISTEN = "0A"  # as /proc/net/tcp writes the state
 

@@ -6,9 +6,9 @@ import ssl
 
 import pytest
 
-from analysis.facts import LoginKind
-from probes.observers.tls.authentication import classify_sql_login
-from probes.observers.tls.certificates import forged_credential
+from meshproof.model.facts import LoginKind
+from meshproof.probes.observers.tls.authentication import classify_sql_login
+from meshproof.probes.observers.tls.certificates import forged_credential
 from tests.unit.probes.certificate_authority import CertificateAuthority
 from tests.unit.probes.pgwire_server import PgServer, server_context
 

@@ -10,8 +10,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from probes.agent.background import control_address
-from probes.observers.mtu.capture import capture_filter
+from meshproof.probes.agent.background import control_address
+from meshproof.probes.observers.mtu.capture import capture_filter
 
 LOOPBACK = "127.0.0.1"
 

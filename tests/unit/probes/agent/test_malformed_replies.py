@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from probes.agent import authentication
-from probes.agent.batch import EventLoop
-from probes.agent.probing import make_batch
+from meshproof.probes.agent import authentication
+from meshproof.probes.agent.batch import EventLoop
+from meshproof.probes.agent.probing import make_batch
 
 
 def test_timeout_discards_partial_reply():

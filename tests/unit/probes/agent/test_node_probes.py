@@ -7,10 +7,10 @@ from datetime import timedelta
 
 import pytest
 
-from kube.exec import ExecResult
-from kube.retries import RequestPolicy
-from probes.agent.clocks import is_conclusive
-from probes.runtime.agent_client import run_agent
+from meshproof.kube.exec import ExecResult
+from meshproof.kube.retries import RequestPolicy
+from meshproof.probes.agent.clocks import is_conclusive
+from meshproof.probes.runtime.agent_client import run_agent
 
 WITHIN = timedelta(seconds=10)
 

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from kube.exec import ExecResult
-from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed, read_result
+from meshproof.kube.exec import ExecResult
+from meshproof.probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed, read_result
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from probes.agent import scheduling
-from probes.agent.batch import EventLoop
-from probes.agent.datagrams import arrival_time
-from probes.agent.probing import make_batch
+from meshproof.probes.agent import scheduling
+from meshproof.probes.agent.batch import EventLoop
+from meshproof.probes.agent.datagrams import arrival_time
+from meshproof.probes.agent.probing import make_batch
 
 
 def test_delay_is_neither_work_nor_waiting(monkeypatch):
@@ -50,5 +50,5 @@ def test_arrival_time_is_the_kernels(monkeypatch):
         ancillary = sock.recvmsg(1, 128)[1]
         after = time.time_ns()
     clock = SimpleNamespace(time_ns=lambda: after + 5 * 10**9, monotonic=lambda: 105)
-    monkeypatch.setattr("probes.agent.datagrams.time", clock)
+    monkeypatch.setattr("meshproof.probes.agent.datagrams.time", clock)
     assert 100 - (after - before) / 1e9 <= arrival_time(ancillary) <= 100

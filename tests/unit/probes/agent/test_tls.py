@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from probes.observers.tls.handshakes import self_signed_credential
+from meshproof.probes.observers.tls.handshakes import self_signed_credential
 
 REQUEST = b"hello"
 

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from tenacity import retry, stop_after_delay, wait_fixed
 
-from analysis.core.fleet import DatabaseAccess
-from probes.database.session import login_parameters, open_connection
+from meshproof.model.fleet import DatabaseAccess
+from meshproof.probes.database.session import login_parameters, open_connection
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 SETTINGS = """

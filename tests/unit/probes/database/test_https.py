@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from probes.database.https import https_get
+from meshproof.probes.database.https import https_get
 
 NAME = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 TIMEOUT = timedelta(seconds=10)

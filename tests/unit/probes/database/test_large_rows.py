@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from analysis.facts import CrossRegionRead
-from analysis.facts.repetition import Repetition
-from probes.database.interface import DatabaseError
-from probes.database.large_rows import ROW_BYTES, probe_large_rows
-from probes.observers.formation import database
+from meshproof.model.facts import CrossRegionRead
+from meshproof.model.facts.repetition import Repetition
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.large_rows import ROW_BYTES, probe_large_rows
+from meshproof.probes.observers.formation import database
 
 TIMED_OUT = "write failed: timed out"
 

@@ -5,12 +5,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from analysis.core.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
-from analysis.facts import NodeRole
-from probes.database.https import HttpsResponse
-from probes.database.interface import DatabaseError
-from probes.database.members import MemberCache
-from probes.database.postgresql import connect, observation, patroni
+from meshproof.model.facts import NodeRole
+from meshproof.model.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
+from meshproof.probes.database.https import HttpsResponse
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.members import MemberCache
+from meshproof.probes.database.postgresql import connect, observation, patroni
 from tests.topologies import aws_calico
 
 NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)

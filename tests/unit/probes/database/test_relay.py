@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from probes.database import relay as program
-from probes.database.relay import DATA, END, FRAME, OPEN
+from meshproof.probes.database import relay as program
+from meshproof.probes.database.relay import DATA, END, FRAME, OPEN
 
 PROGRAM = Path(program.__file__)
 

@@ -9,10 +9,10 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.history.operation import OperationResult, OperationType
-from probes.database.interface import SessionError
-from probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from probes.database.workload import TABLES, seed_statements
+from meshproof.model.facts.operation import OperationResult, OperationType
+from meshproof.probes.database.interface import SessionError
+from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
+from meshproof.probes.database.workload import TABLES, seed_statements
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 TIMEOUT = timedelta(seconds=20)

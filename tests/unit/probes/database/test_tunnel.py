@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import WSMsgType
 
-from analysis.core.fleet import Capability, DatabaseAccess, Fleet
-from analysis.core.plan import DatabasePlan
-from probes.database.tunnel import Tunnels
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.topologies import aws_calico
 
 EAST = "us-east-1"
@@ -173,7 +173,7 @@ def test_fails_over_to_next_probe_pod(tunnels, api, listener):
 def test_a_stalled_relay_is_a_failure_of_the_tunnel(tunnels, api, listener, monkeypatch):
     dialer = tunnels()
     with connect(dialer, port_of(listener)), listener.accept()[0], monkeypatch.context() as patch:
-        patch.setattr("probes.database.tunnel.TIMEOUT", timedelta(milliseconds=100))
+        patch.setattr("meshproof.probes.database.tunnel.TIMEOUT", timedelta(milliseconds=100))
         api.running[0].send_signal(signal.SIGSTOP)
         failure = dialer.failure()
         api.running[0].send_signal(signal.SIGCONT)

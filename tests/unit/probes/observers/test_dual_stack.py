@@ -7,21 +7,25 @@ from functools import partial
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.diagnosis.policy_disagreements import find_disagreements
-from analysis.facts import Inventory, ProbeProtocol, ReachabilityMatrix
-from analysis.policy.judges.allowed import judge_clients, judge_database_ports
-from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
-from analysis.reachability.dual_stack import judge_each_family
-from analysis.reachability.matrix import judge_between_clusters, judge_source_preserved
-from probes.observers.policy.endpoints import to_flow_endpoint
-from probes.observers.policy.ipv6 import merge_families, probe_ipv6
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.pods import PolicyPod
-from probes.observers.reachability.matrix import observe_reachability
-from probes.runtime import deploy
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from storage.serialization import from_json, to_json
+from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
+from meshproof.analysis.policy.judges.allowed import judge_clients, judge_database_ports
+from meshproof.analysis.policy.judges.denied import (
+    judge_undeclared_egress,
+    judge_undeclared_ingress,
+    judge_undeclared_ports,
+)
+from meshproof.analysis.reachability.dual_stack import judge_each_family
+from meshproof.analysis.reachability.matrix import judge_between_clusters, judge_source_preserved
+from meshproof.model.facts import Inventory, ProbeProtocol, ReachabilityMatrix
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
+from meshproof.probes.observers.policy.ipv6 import merge_families, probe_ipv6
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.pods import PolicyPod
+from meshproof.probes.observers.reachability.matrix import observe_reachability
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.storage.serialization import from_json, to_json
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.judges.test_ipv6 import PLAN, POLICIES, ipv6_of
 

@@ -8,27 +8,27 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.core.plan import Cni, EgressTarget
-from analysis.facts import Gap, NodePair, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
-from gathering.cache import FactCache, FactFamily
-from kube.errors import ApiError, ExecFailed, PodGone
-from probes.observers import BY_CNI, COMMON, observe
-from probes.observers import EMPTY as EMPTY_FACTS
-from probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
-from probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
-from probes.observers.calico.forwarding import observe_forwarding, read_sets
-from probes.observers.calico.routing import observe_routing, unsynchronized_peers
-from probes.observers.dns.discovery import find_cluster_dns
-from probes.observers.inventory import observe_inventory, read_pod, read_service
-from probes.observers.mtu.path_mtu import observe_mtu, read_path
-from probes.observers.reachability.idle import observe_idle
-from probes.observers.reachability.loss import observe_loss
-from probes.observers.reachability.matrix import observe_reachability
-from probes.observers.reachability.paths import observe_paths, responding_region
-from probes.observers.reachability.performance import observe_performance, read_transfer, summarize
-from probes.observers.routing.kernel import read_links
-from probes.runtime import deploy
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.gathering.cache import FactCache, FactFamily
+from meshproof.kube.errors import ApiError, ExecFailed, PodGone
+from meshproof.model.facts import Gap, NodePair, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
+from meshproof.model.plan import Cni, EgressTarget
+from meshproof.probes.observers import BY_CNI, COMMON, observe
+from meshproof.probes.observers import EMPTY as EMPTY_FACTS
+from meshproof.probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
+from meshproof.probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
+from meshproof.probes.observers.calico.forwarding import observe_forwarding, read_sets
+from meshproof.probes.observers.calico.routing import observe_routing, unsynchronized_peers
+from meshproof.probes.observers.dns.discovery import find_cluster_dns
+from meshproof.probes.observers.inventory import observe_inventory, read_pod, read_service
+from meshproof.probes.observers.mtu.path_mtu import observe_mtu, read_path
+from meshproof.probes.observers.reachability.idle import observe_idle
+from meshproof.probes.observers.reachability.loss import observe_loss
+from meshproof.probes.observers.reachability.matrix import observe_reachability
+from meshproof.probes.observers.reachability.paths import observe_paths, responding_region
+from meshproof.probes.observers.reachability.performance import observe_performance, read_transfer, summarize
+from meshproof.probes.observers.routing.kernel import read_links
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.kernel_routes import read_routes
 
 CRD = "/apis/crd.projectcalico.org/v1"

@@ -10,8 +10,8 @@ from types import CodeType
 
 import pytest
 
-from probes.runtime import agent_bundle
-from probes.runtime.agent_bundle import FOLDER, PACKAGE, agent_source
+from meshproof.probes.runtime import agent_bundle
+from meshproof.probes.runtime.agent_bundle import FOLDER, PACKAGE, agent_source
 
 MODULES = {path.stem: path.read_text() for path in sorted(FOLDER.glob("*.py"))}
 
@@ -73,8 +73,8 @@ def test_imports_are_deduplicated():
 
 
 def test_rejects_import_cycle(tmp_path: Path, monkeypatch):
-    (tmp_path / "one.py").write_text("from probes.agent.other import b\n\na = 1\n")
-    (tmp_path / "other.py").write_text("from probes.agent.one import a\n\nb = 2\n")
+    (tmp_path / "one.py").write_text("from meshproof.probes.agent.other import b\n\na = 1\n")
+    (tmp_path / "other.py").write_text("from meshproof.probes.agent.one import a\n\nb = 2\n")
     monkeypatch.setattr(agent_bundle, "FOLDER", tmp_path)
     with pytest.raises(CycleError):
         agent_source.__wrapped__()
@@ -84,7 +84,7 @@ def test_strips_docstrings_and_internal_imports(tmp_path: Path, monkeypatch):
     (tmp_path / "first.py").write_text('"""Gone."""\n\nimport os\n\nONE = 1  # stays\n"""Stays."""\n')
     (tmp_path / "second.py").write_text(
         "from __future__ import annotations\n\nimport os\nfrom typing import Any\n\n"
-        "from probes.agent.first import (\n    ONE,\n)\n\n"
+        "from meshproof.probes.agent.first import (\n    ONE,\n)\n\n"
         "import signal\n\n\n"
         "def two() -> Any:\n    return ONE, signal\n"
     )

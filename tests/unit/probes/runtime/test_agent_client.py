@@ -11,12 +11,12 @@ from datetime import timedelta
 import pytest
 import yaml
 
-from analysis.core.fleet import ClusterHandle
-from kube.cluster import Cluster
-from kube.errors import ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
-from kube.exec import ExecResult
-from probes.runtime.agent_bundle import agent_source
-from probes.runtime.agent_client import (
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
+from meshproof.kube.exec import ExecResult
+from meshproof.model.fleet import ClusterHandle
+from meshproof.probes.runtime.agent_bundle import agent_source
+from meshproof.probes.runtime.agent_client import (
     COMMAND,
     agent_program,
     column,
@@ -25,7 +25,7 @@ from probes.runtime.agent_client import (
     read_result,
     run_agent,
 )
-from probes.runtime.errors import AgentCrashed
+from meshproof.probes.runtime.errors import AgentCrashed
 
 WITHIN = timedelta(seconds=5)
 POD = "/api/v1/namespaces/meshproof/pods/alpha"
@@ -211,8 +211,8 @@ def test_decodes_columns():
 
 def test_falls_back_to_source_on_other_python(make_pod, monkeypatch):
     make_agent_program.cache_clear()
-    monkeypatch.setattr("probes.runtime.agent_client.MAGIC_NUMBER", b"\0\0\0\0")
-    monkeypatch.setattr("probes.runtime.agent_client.marshal.dumps", lambda code: b"not byte code at all")
+    monkeypatch.setattr("meshproof.probes.runtime.agent_client.MAGIC_NUMBER", b"\0\0\0\0")
+    monkeypatch.setattr("meshproof.probes.runtime.agent_client.marshal.dumps", lambda code: b"not byte code at all")
     try:
         assert make_pod().run({"op": "kernel"}).operations[0]["links"]
     finally:

@@ -6,13 +6,13 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import yaml
 
-from analysis.core.fleet import Capability, PodSettings
-from analysis.core.plan import Cni
-from kube.errors import ApiError, ProbeError
-from meshproof.cli import main
-from probes.runtime import deploy, preflight
-from probes.runtime.errors import MissingPermissions
-from probes.runtime.probe_pods import ProbePod
+from meshproof.cli.main import main
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.model.fleet import Capability, PodSettings
+from meshproof.model.plan import Cni
+from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes.runtime.errors import MissingPermissions
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 NAMESPACE = "/api/v1/namespaces/meshproof"
 PODS = f"{NAMESPACE}/pods"
@@ -278,7 +278,7 @@ def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pyt
     with pytest.raises(MissingPermissions) as caught:
         preflight.check(mesh)
     remedy = str(caught.value).partition("remedy")[2].strip()
-    file = str(pytestconfig.rootpath / "environments/minimal.yaml")
+    file = str(pytestconfig.rootpath / "examples/environments/minimal.yaml")
     assert main([word.replace("FILE", file) for word in remedy.partition("|")[0].split()[1:]]) == 0
     applied = capsys.readouterr().out
     namespaces = {resource["metadata"].get("namespace") for resource in yaml.safe_load_all(applied)}

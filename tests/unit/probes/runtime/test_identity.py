@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from analysis.core.fleet import ClusterIdentity
-from kube.errors import ApiError
-from probes.runtime.identity import identify_clusters
+from meshproof.kube.errors import ApiError
+from meshproof.model.fleet import ClusterIdentity
+from meshproof.probes.runtime.identity import identify_clusters
 
 
 @pytest.mark.parametrize(

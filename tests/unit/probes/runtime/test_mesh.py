@@ -2,7 +2,7 @@
 
 import resource
 
-from probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.mesh import Mesh
 from tests.fixtures.double import fleet_of
 
 

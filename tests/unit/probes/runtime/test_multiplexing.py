@@ -9,10 +9,10 @@ from threading import Event, Semaphore
 
 import pytest
 
-from kube.cluster import Cluster
-from kube.errors import DeadlineExceeded
-from probes.runtime.agent_client import MULTIPLEX_COMMAND, run_agent
-from probes.runtime.errors import AgentCrashed
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import DeadlineExceeded
+from meshproof.probes.runtime.agent_client import MULTIPLEX_COMMAND, run_agent
+from meshproof.probes.runtime.errors import AgentCrashed
 
 WITHIN = timedelta(seconds=30)
 WATCH = {"op": "watch", "targets": [], "names": [], "dns_every": 1, "timeout": 1, "interval": 0.05}

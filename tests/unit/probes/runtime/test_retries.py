@@ -8,10 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from kube.cluster import Cluster
-from kube.errors import ApiError, ApiUnreachable, DeadlineExceeded, ExecFailed
-from kube.retries import ATTEMPTS, RequestPolicy
-from probes.runtime.agent_client import run_agent
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError, ApiUnreachable, DeadlineExceeded, ExecFailed
+from meshproof.kube.retries import ATTEMPTS, RequestPolicy
+from meshproof.probes.runtime.agent_client import run_agent
 
 PODS = "/api/v1/namespaces/a/pods"
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
@@ -23,7 +23,7 @@ def waits(monkeypatch):
     """The delays before retries. Only they advance the policy's clock."""
     delays = []
     monkeypatch.setattr(time, "sleep", delays.append)
-    monkeypatch.setattr("kube.retries.time", SimpleNamespace(monotonic=lambda: sum(delays)))
+    monkeypatch.setattr("meshproof.kube.retries.time", SimpleNamespace(monotonic=lambda: sum(delays)))
     return delays
 
 

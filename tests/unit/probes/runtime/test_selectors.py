@@ -2,13 +2,13 @@
 
 import pytest
 
-from analysis.core.fleet import Capability
-from analysis.core.plan import DATABASE
-from kube.errors import ApiError, ProbeError
-from probes.observers.policy import pods
-from probes.observers.policy.removal import is_temporary, isolated
-from probes.runtime import deploy, preflight
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.model.fleet import Capability
+from meshproof.model.plan import DATABASE
+from meshproof.probes.observers.policy import pods
+from meshproof.probes.observers.policy.removal import is_temporary, isolated
+from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 LABELS = {"app": "cockroachdb"}
 SELECTING = {

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from analysis.parsers.bird import parse_routes
-from analysis.parsers.cilium import parse_identities, parse_ipcache, parse_nodes, parse_tunnels
-from kube.errors import ExecFailed
-from probes.agent.digests import reduce_rows
-from probes.observers.calico.routing import observe_routing
-from probes.observers.cilium.api import AgentPod, Table, query_agents
-from probes.observers.cilium.forwarding import map_commands
-from probes.runtime.tables import BUCKET_END, SharedTable, reducing_command
+from meshproof.analysis.parsers.bird import parse_routes
+from meshproof.analysis.parsers.cilium import parse_identities, parse_ipcache, parse_nodes, parse_tunnels
+from meshproof.kube.errors import ExecFailed
+from meshproof.probes.agent.digests import reduce_rows
+from meshproof.probes.observers.calico.routing import observe_routing
+from meshproof.probes.observers.cilium.api import AgentPod, Table, query_agents
+from meshproof.probes.observers.cilium.forwarding import map_commands
+from meshproof.probes.runtime.tables import BUCKET_END, SharedTable, reducing_command
 from tests.topologies import SAMPLES
 from tests.unit.probes.replayed_mesh import ReplayedMesh
 
@@ -27,8 +27,8 @@ CHANGED = [*ROWS[:7], *ROWS[8:], ROWS[30], "10.0.2", "  first", "last"]
 @pytest.fixture(autouse=True)
 def reduce_small_tables(monkeypatch):
     """Also read one node at a time, so that all but the first two are offered digests."""
-    monkeypatch.setattr("probes.runtime.tables.MAX_PLAIN_BYTES", 0)
-    monkeypatch.setattr("probes.runtime.mesh.MAX_CONCURRENT_EXECS", 1)
+    monkeypatch.setattr("meshproof.probes.runtime.tables.MAX_PLAIN_BYTES", 0)
+    monkeypatch.setattr("meshproof.probes.runtime.mesh.MAX_CONCURRENT_EXECS", 1)
 
 
 @pytest.fixture
@@ -136,7 +136,7 @@ def test_replayed_mesh_has_the_same_facts_with_and_without_digests(profile, monk
         return Counter(routing.routes), Counter(forwarding.routes), set(forwarding.filter_sets)
 
     reduced = gather()
-    monkeypatch.setattr("probes.runtime.tables.MAX_PLAIN_BYTES", 1 << 30)
+    monkeypatch.setattr("meshproof.probes.runtime.tables.MAX_PLAIN_BYTES", 1 << 30)
     assert reduced == gather()
 
 

@@ -7,14 +7,14 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from analysis.facts import Database
-from kube.cluster import Cluster
-from kube.errors import ApiError, ExecFailed, ProbeError
-from kube.exec import ExecResult, run_to_completion
-from kube.retries import ATTEMPTS, RequestPolicy
-from probes.observers.formation import database
-from probes.observers.mtu.encapsulation import _EncapsulationObserver
-from probes.runtime.agent_client import run_agent
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError, ExecFailed, ProbeError
+from meshproof.kube.exec import ExecResult, run_to_completion
+from meshproof.kube.retries import ATTEMPTS, RequestPolicy
+from meshproof.model.facts import Database
+from meshproof.probes.observers.formation import database
+from meshproof.probes.observers.mtu.encapsulation import _EncapsulationObserver
+from meshproof.probes.runtime.agent_client import run_agent
 
 WITHIN = timedelta(seconds=10)
 LOG = [f"2026-01-01T00:00:0{second}.000000000Z {text}\n" for second, text in enumerate(["down", "up", "down", "up"])]

@@ -14,11 +14,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from analysis.core.fleet import VantageKind, VantagePoint
-from analysis.facts import ProbeOutcome
-from kube.errors import DeadlineExceeded, ExecFailed
-from probes.runtime.errors import AgentCrashed
-from probes.runtime.vantage_point import command_line, connect_from_runner, run, run_agent_at
+from meshproof.kube.errors import DeadlineExceeded, ExecFailed
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.fleet import VantageKind, VantagePoint
+from meshproof.probes.runtime.errors import AgentCrashed
+from meshproof.probes.runtime.vantage_point import command_line, connect_from_runner, run, run_agent_at
 
 WITHIN = timedelta(seconds=20)
 RUNNER = VantagePoint(VantageKind.ADMIN, "the runner", ())

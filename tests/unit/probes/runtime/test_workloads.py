@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import CLIENT, DATABASE
-from kube.errors import ProbeError
-from probes.observers.policy.endpoints import _in_cluster
-from probes.runtime import deploy, preflight
-from probes.runtime.permissions import roles
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.kube.errors import ProbeError
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.probes.observers.policy.endpoints import _in_cluster
+from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes.runtime.permissions import roles
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.topologies import aws_calico
 
 PLAN = aws_calico("demo").plan

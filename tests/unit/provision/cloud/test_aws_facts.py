@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from meshproof.cli import main
-from provision.environment.cloud_facts import read_cloud_file
-from provision.environment.model import Environment
-from provision.environment.sections.provider import AttachSettings
+from meshproof.cli.main import main
+from meshproof.model.verdict import Outcome
+from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.provider import AttachSettings
 from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 

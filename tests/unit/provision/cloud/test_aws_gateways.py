@@ -9,11 +9,11 @@ import boto3
 import pytest
 from moto import mock_aws
 
-from analysis.facts import Inventory, Node
-from provision.cloud.aws import query_aws
-from provision.cloud.aws_facts import parse_networks
-from provision.environment.cloud_facts import read_cloud_file
-from storage.serialization import to_json
+from meshproof.model.facts import Inventory, Node
+from meshproof.provision.cloud.aws import query_aws
+from meshproof.provision.cloud.aws_facts import parse_networks
+from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.storage.serialization import to_json
 from tests.cases.harness import judge, plan_of
 
 EAST, WEST = NAMES = ["us-east-1", "us-west-2"]

@@ -9,16 +9,16 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.fleet import ClusterHandle, Fleet
-from analysis.core.verdict import Outcome
-from meshproof.cli import main
-from provision.cloud import azure
-from provision.environment.cloud_facts import read_cloud_file
-from provision.environment.model import Environment
-from provision.environment.sections.provider import AttachSettings
-from provision.environment.sections.regions import Underlay
-from provision.errors import ProvisionError
-from provision.providers.attach import AttachProvider
+from meshproof.cli.main import main
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.model.verdict import Outcome
+from meshproof.provision.cloud import azure
+from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.provider import AttachSettings
+from meshproof.provision.environment.sections.regions import Underlay
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.providers.attach import AttachProvider
 from tests.topologies import azure_cilium
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.facts import CloudNetworks
-from provision.environment.cloud_facts import read_cloud_file
-from provision.environment.errors import EnvironmentFileError
-from storage.serialization import from_json
+from meshproof.model.facts import CloudNetworks
+from meshproof.model.verdict import Outcome
+from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.errors import EnvironmentFileError
+from meshproof.storage.serialization import from_json
 from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 

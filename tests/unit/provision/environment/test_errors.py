@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from provision.environment.errors import EnvironmentFileError
-from provision.environment.file import load_environment
+from meshproof.provision.environment.errors import EnvironmentFileError
+from meshproof.provision.environment.file import load_environment
 from tests.cases.harness import plan_of
 
 VALID = """\

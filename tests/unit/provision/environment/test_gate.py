@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.plan import GateScope, Waiver
-from provision.environment.errors import EnvironmentFileError
-from provision.environment.file import load_environment
+from meshproof.model.plan import GateScope, Waiver
+from meshproof.provision.environment.errors import EnvironmentFileError
+from meshproof.provision.environment.file import load_environment
 
-MINIMAL = (Path(__file__).parents[4] / "environments" / "minimal.yaml").read_text()
+MINIMAL = (Path(__file__).parents[4] / "examples/environments" / "minimal.yaml").read_text()
 GATE = """
 scope: {include: [DB-SURV], exclude: [DB-SURV-008]}
 waivers:

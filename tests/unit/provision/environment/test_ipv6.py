@@ -4,8 +4,8 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
-from provision.environment.checks import check_plan
-from provision.environment.model import Environment
+from meshproof.provision.environment.checks import check_plan
+from meshproof.provision.environment.model import Environment
 from tests.unit.provision.environment.test_errors import VALID
 
 

@@ -12,22 +12,22 @@ from typing import Any
 
 import pytest
 
-from analysis.core.plan import Budgets, Cni, DatabasePlan, Encapsulation, Plan, UnderlayPlan
-from analysis.facts import COCKROACHDB, POSTGRESQL
-from kube.config import default_kubeconfig
-from lab.topology import aws_calico
-from provision.environment.file import load_environment
-from provision.environment.model import Environment
-from provision.environment.schema import SCHEMA_FILE, schema_text
-from provision.environment.sections.provider import AttachSettings, LabSettings
-from provision.errors import ProvisionError
-from provision.lab_options import DEFAULT_LAB_PROFILE
-from provision.provider import resolve_environment
-from provision.providers.lab import lab_environment
+from meshproof.kube.config import default_kubeconfig
+from meshproof.lab.topology import aws_calico
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.model.plan import Budgets, Cni, DatabasePlan, Encapsulation, Plan, UnderlayPlan
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.schema import SCHEMA_FILE, schema_text
+from meshproof.provision.environment.sections.provider import AttachSettings, LabSettings
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.lab_options import DEFAULT_LAB_PROFILE
+from meshproof.provision.provider import resolve_environment
+from meshproof.provision.providers.lab import lab_environment
 from tests import topologies
 
 ROOT = Path(__file__).resolve().parents[4]
-SAMPLES = ROOT / "environments"
+SAMPLES = ROOT / "examples/environments"
 
 
 def sample(name: str) -> Plan:
@@ -278,7 +278,7 @@ def test_resolves_lab() -> None:
         ("lab:aws-calcio", "did you mean 'aws-calico'?"),
         ("lab:", "expected  lab, or lab:PROFILE"),
         ("lba", "did you mean 'lab'?"),
-        ("environments/aws-calcio.yaml", "did you mean 'environments/aws-calico.yaml'?"),
+        ("examples/environments/aws-calcio.yaml", "did you mean 'examples/environments/aws-calico.yaml'?"),
         ("no/such/folder.yaml", "no such file"),
     ],
 )

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.plan import Encapsulation
-from meshproof.cli import main
-from provision.addons.stage import check_addons
-from provision.environment.file import load_environment
-from provision.errors import ProvisionError
-from provision.infrastructure.aws import preflight
+from meshproof.cli.main import main
+from meshproof.model.plan import Encapsulation
+from meshproof.provision.addons.stage import check_addons
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.infrastructure.aws import preflight
 
-SAMPLES = Path(__file__).resolve().parents[4] / "environments"
+SAMPLES = Path(__file__).resolve().parents[4] / "examples/environments"
 
 
 @pytest.mark.parametrize(

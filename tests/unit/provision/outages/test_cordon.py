@@ -2,10 +2,10 @@
 
 import pytest
 
-from provision.outages import OutageError
-from provision.outages import cordon as outage
-from provision.outages.cordon import node_cordoned
-from provision.outages.journal import journal_of
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages import cordon as outage
+from meshproof.provision.outages.cordon import node_cordoned
+from meshproof.provision.outages.journal import journal_of
 
 NODE = "us-east-1-node-4"
 

@@ -10,13 +10,13 @@ from typing import ClassVar
 
 import pytest
 
-from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
-from lab.topology import aws_calico
-from provision.outages import OutageError, OutageRequest, recovery
-from provision.outages.journal import Journal, journal_of, journals_of
-from provision.outages.journaled import JournaledOutages, OutageSteps
-from provision.process import Process
-from provision.provider import allow_disruption
+from meshproof.lab.topology import aws_calico
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet, OutageMode
+from meshproof.provision.outages import OutageError, OutageRequest, recovery
+from meshproof.provision.outages.journal import Journal, journal_of, journals_of
+from meshproof.provision.outages.journaled import JournaledOutages, OutageSteps
+from meshproof.provision.process import Process
+from meshproof.provision.provider import allow_disruption
 
 ORDER = OutageRequest(OutageMode.ISOLATION, ("us-east-1",))
 

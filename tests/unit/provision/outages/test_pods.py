@@ -6,14 +6,14 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.fleet import Capability, OutageMode
-from analysis.formation.members import database_of
-from kube.errors import ApiError, ExecFailed
-from kube.exec import ExecResult
-from provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas, sigkill
-from provision.outages.journal import journal_of
-from provision.outages.journaled import JournaledOutages
-from provision.provider import allow_disruption
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.errors import ApiError, ExecFailed
+from meshproof.kube.exec import ExecResult
+from meshproof.model.fleet import Capability, OutageMode
+from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas, sigkill
+from meshproof.provision.outages.journal import journal_of
+from meshproof.provision.outages.journaled import JournaledOutages
+from meshproof.provision.provider import allow_disruption
 
 EAST = "us-east-1"
 SELECTOR = "app=cockroachdb"

@@ -6,10 +6,10 @@ from dataclasses import asdict, replace
 
 import pytest
 
-from gathering.live import journal_probes
-from meshproof.cli import main
-from provision.outages import probe_pods
-from provision.process import Process
+from meshproof.cli.main import main
+from meshproof.gathering.live import journal_probes
+from meshproof.provision.outages import probe_pods
+from meshproof.provision.process import Process
 
 
 class Api:

@@ -6,10 +6,10 @@ from datetime import timedelta
 import pytest
 from tenacity import wait_none
 
-from provision.outages import OutageError
-from provision.outages import replicas as outage
-from provision.outages.journal import journal_of
-from provision.outages.replicas import deployment_scaled_to_zero
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages import replicas as outage
+from meshproof.provision.outages.journal import journal_of
+from meshproof.provision.outages.replicas import deployment_scaled_to_zero
 
 EAST = "us-east-1"
 TYPHA = "/apis/apps/v1/namespaces/calico-system/deployments/calico-typha"

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.fleet import Capability, OutageMode
-from analysis.core.plan import Cni
-from provision.outages import OutageError, OutageRequest, kubernetes, pods, routing
-from provision.outages.journaled import JournaledOutages
-from provision.provider import allow_disruption
+from meshproof.model.fleet import Capability, OutageMode
+from meshproof.model.plan import Cni
+from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods, routing
+from meshproof.provision.outages.journaled import JournaledOutages
+from meshproof.provision.provider import allow_disruption
 
 EAST = "us-east-1"
 ORDER = OutageRequest(OutageMode.ROUTING, (EAST,))

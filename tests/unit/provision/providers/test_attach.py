@@ -19,15 +19,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from analysis.core.fleet import Capability, DatabaseAccess, Fleet, VantageKind, VantagePoint
-from analysis.core.plan import Cni
-from analysis.facts import Gap
-from provision.environment.model import Environment
-from provision.errors import ProvisionError, UnreachableError
-from provision.identity import CNI_GROUPS, REMOTE_CLUSTER_PATHS
-from provision.progress import NoProgress
-from provision.provider import allow_disruption, provider_for
-from provision.providers.lab import lab_environment
+from meshproof.model.facts import Gap
+from meshproof.model.fleet import Capability, DatabaseAccess, Fleet, VantageKind, VantagePoint
+from meshproof.model.plan import Cni
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.errors import ProvisionError, UnreachableError
+from meshproof.provision.identity import CNI_GROUPS, REMOTE_CLUSTER_PATHS
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.provider import allow_disruption, provider_for
+from meshproof.provision.providers.lab import lab_environment
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 CLOUD = Path(__file__).parents[3] / "recordings" / "aws-calico" / "facts" / "networks.json"

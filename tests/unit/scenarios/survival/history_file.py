@@ -6,8 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from analysis.history.operation import Operation, OperationResult, OperationType
-from scenarios.survival.history import COMPLETION_FIELDS
+from meshproof.model.facts.operation import Operation, OperationResult, OperationType
+from meshproof.scenarios.survival.history import COMPLETION_FIELDS
 
 
 def read_history(path: Path) -> tuple[Operation, ...]:

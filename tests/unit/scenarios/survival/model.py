@@ -17,9 +17,8 @@ from dataclasses import replace
 from datetime import timedelta
 from itertools import count
 
-from analysis.core.fleet import DatabaseAccess, Fleet, OutageMode
-from analysis.core.plan import Budgets
-from analysis.facts import (
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import (
     COCKROACHDB,
     Database,
     DatabaseNode,
@@ -34,7 +33,7 @@ from analysis.facts import (
     RouteSample,
     SurvivalGoal,
 )
-from analysis.history.operation import (
+from meshproof.model.facts.operation import (
     BANK_ACCOUNTS,
     BANK_BALANCE,
     READS,
@@ -42,13 +41,14 @@ from analysis.history.operation import (
     OperationResult,
     OperationType,
 )
-from kube.errors import ProbeError
-from probes.database.cockroachdb import CockroachDB
-from probes.database.interface import DatabaseError, EngineTimings, OperationResponse, SessionError
-from probes.database.members import MemberCache
-from scenarios.survival.monitor import MonitorSamples
-from scenarios.survival.runner import ExperimentContext, OutageRunner
-from scenarios.survival.workload import WorkloadRate
+from meshproof.model.fleet import DatabaseAccess, Fleet, OutageMode
+from meshproof.model.plan import Budgets
+from meshproof.probes.database.cockroachdb import CockroachDB
+from meshproof.probes.database.interface import DatabaseError, EngineTimings, OperationResponse, SessionError
+from meshproof.probes.database.members import MemberCache
+from meshproof.scenarios.survival.monitor import MonitorSamples
+from meshproof.scenarios.survival.runner import ExperimentContext, OutageRunner
+from meshproof.scenarios.survival.workload import WorkloadRate
 from tests.topologies import aws_calico
 from tests.unit.scenarios.survival.virtual_time import Condition, Event, Thread, virtual_time
 

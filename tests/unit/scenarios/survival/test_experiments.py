@@ -6,14 +6,20 @@ from contextlib import nullcontext
 
 import pytest
 
-from analysis.core.catalogue import load_catalogue
-from analysis.core.errors import RequirementInconclusive
-from analysis.core.fleet import Fleet, OutageMode
-from analysis.facts import Outage
-from provision.errors import ProvisionError
-from scenarios.survival.cache import OutageCache
-from scenarios.survival.experiments import Experiment, OutageSelection, TargetRegions, experiments_for, plan_experiments
-from scenarios.survival.runner import PreconditionError, QuorumLossError
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.facts import Outage
+from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.provision.errors import ProvisionError
+from meshproof.scenarios.survival.cache import OutageCache
+from meshproof.scenarios.survival.experiments import (
+    Experiment,
+    OutageSelection,
+    TargetRegions,
+    experiments_for,
+    plan_experiments,
+)
+from meshproof.scenarios.survival.runner import PreconditionError, QuorumLossError
 from tests.topologies import aws_calico
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST
 

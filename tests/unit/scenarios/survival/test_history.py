@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 from threading import Thread
 
-from analysis.history.operation import OperationResult, OperationType
-from probes.database.interface import OperationResponse
-from scenarios.survival.history import HistoryRecorder
+from meshproof.model.facts.operation import OperationResult, OperationType
+from meshproof.probes.database.interface import OperationResponse
+from meshproof.scenarios.survival.history import HistoryRecorder
 from tests.unit.scenarios.survival.history_file import NO_COMPLETION, read_history
 
 OK = OperationResponse(OperationResult.OK, (7,), node="cockroachdb-0.east")

@@ -9,18 +9,23 @@ from itertools import permutations
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.core.plan import Budgets, Canary
-from analysis.core.verdict import Outcome
-from analysis.facts import Milestone
-from analysis.history.operation import OperationResult
-from analysis.survival.control_plane import judge_no_restarts
-from analysis.survival.failover import judge_client_failover, judge_isolation, judge_pods_lost, judge_primary_lost
-from analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
-from analysis.survival.recovery import judge_durability, judge_rejoin
-from scenarios.survival.experiments import Experiment, TargetRegions, plan_experiments
-from scenarios.survival.runner import PreconditionError, QuorumLossError
-from scenarios.survival.workload import WorkloadRate
+from meshproof.analysis.survival.control_plane import judge_no_restarts
+from meshproof.analysis.survival.failover import (
+    judge_client_failover,
+    judge_isolation,
+    judge_pods_lost,
+    judge_primary_lost,
+)
+from meshproof.analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
+from meshproof.analysis.survival.recovery import judge_durability, judge_rejoin
+from meshproof.model.facts import Milestone
+from meshproof.model.facts.operation import OperationResult
+from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import Budgets, Canary
+from meshproof.model.verdict import Outcome
+from meshproof.scenarios.survival.experiments import Experiment, TargetRegions, plan_experiments
+from meshproof.scenarios.survival.runner import PreconditionError, QuorumLossError
+from meshproof.scenarios.survival.workload import WorkloadRate
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, Model, modelled, record, run_series
 from tests.unit.scenarios.survival.virtual_time import Clock
 

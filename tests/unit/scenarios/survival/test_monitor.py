@@ -12,12 +12,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.fleet import ClusterHandle, Fleet
-from kube.errors import ProbeError
-from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed
-from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
-from scenarios.survival.monitor import MonitorSamples, ProbeMonitor, WatchParser
+from meshproof.kube.errors import ProbeError
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor, WatchParser
 from tests.unit.scenarios.survival.model import PLAN, REGIONS
 
 EAST, CENTRE, WEST = REGIONS
@@ -134,7 +134,9 @@ def test_agent_streams_until_stopped():
 
 
 def test_marks_samples_that_the_agent_or_the_stream_held_up(monkeypatch):
-    monkeypatch.setattr("scenarios.survival.monitor.time", SimpleNamespace(monotonic=iter([101, 105, 110]).__next__))
+    monkeypatch.setattr(
+        "meshproof.scenarios.survival.monitor.time", SimpleNamespace(monotonic=iter([101, 105, 110]).__next__)
+    )
     samples = MonitorSamples()
     rounds = WatchParser("east", ["west"], [], threading.Event(), samples)
     for line in (b"[1, 1, 1, [true], [], 0]", b"[2, 2, 2, [true], [], 0]", b"[3, 10, 10, [true], [], 4]"):

@@ -9,18 +9,18 @@ from itertools import count
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB, Database, Milestone, Outage, ReadinessSample
-from analysis.history.operation import READS, OperationResult, OperationType
-from analysis.survival.quorum import judge_two_regions
-from analysis.survival.recovery import judge_durability
-from provision.outages import OutageError
-from scenarios.survival.experiments import Experiment, TargetRegions
-from scenarios.survival.monitor import MonitorSamples
-from scenarios.survival.runner import PreconditionError, all_unready, reverted_outage_gaps
-from scenarios.survival.workload import OperationGenerator, WorkloadKeys
-from storage.serialization import from_json, to_json
+from meshproof.analysis.survival.quorum import judge_two_regions
+from meshproof.analysis.survival.recovery import judge_durability
+from meshproof.model.facts import COCKROACHDB, Database, Milestone, Outage, ReadinessSample
+from meshproof.model.facts.operation import READS, OperationResult, OperationType
+from meshproof.model.fleet import OutageMode
+from meshproof.model.verdict import Outcome
+from meshproof.provision.outages import OutageError
+from meshproof.scenarios.survival.experiments import Experiment, TargetRegions
+from meshproof.scenarios.survival.monitor import MonitorSamples
+from meshproof.scenarios.survival.runner import PreconditionError, all_unready, reverted_outage_gaps
+from meshproof.scenarios.survival.workload import OperationGenerator, WorkloadKeys
+from meshproof.storage.serialization import from_json, to_json
 from tests.unit.scenarios.survival.history_file import read_history
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST, modelled, record, run_series
 

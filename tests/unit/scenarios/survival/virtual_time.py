@@ -14,8 +14,8 @@ from types import SimpleNamespace
 import pytest
 import tenacity
 
-from probes.database.cockroachdb import adapter
-from scenarios.survival import history, runner, workload
+from meshproof.probes.database.cockroachdb import adapter
+from meshproof.scenarios.survival import history, runner, workload
 
 
 class Clock:

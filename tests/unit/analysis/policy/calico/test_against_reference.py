@@ -8,9 +8,9 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from analysis.policy.calico.dead_rules import find_dead_calico_rules
-from analysis.policy.calico.evaluation import CalicoEngine
-from analysis.policy.model import (
+from meshproof.analysis.policy.calico.dead_rules import find_dead_calico_rules
+from meshproof.analysis.policy.calico.evaluation import CalicoEngine
+from meshproof.analysis.policy.model import (
     Direction,
     Endpoint,
     EndpointKind,

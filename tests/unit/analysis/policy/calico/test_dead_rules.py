@@ -8,9 +8,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.policy.calico.dead_rules import find_dead_calico_rules, policy_clusters
-from analysis.policy.calico.evaluation import CalicoEngine
-from analysis.policy.model import (
+from meshproof.analysis.policy.calico.dead_rules import find_dead_calico_rules, policy_clusters
+from meshproof.analysis.policy.calico.evaluation import CalicoEngine
+from meshproof.analysis.policy.model import (
     DeadRule,
     Endpoint,
     EndpointKind,
@@ -22,7 +22,7 @@ from analysis.policy.model import (
     Tier,
     World,
 )
-from analysis.policy.selectors.label_index import bit_positions
+from meshproof.analysis.policy.selectors.label_index import bit_positions
 from tests.unit.analysis.policy.vectors import dead_rule_vectors
 
 PODS = tuple(

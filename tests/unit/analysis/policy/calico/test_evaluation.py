@@ -7,8 +7,8 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.policy.calico.evaluation import CalicoEngine
-from analysis.policy.model import (
+from meshproof.analysis.policy.calico.evaluation import CalicoEngine
+from meshproof.analysis.policy.model import (
     Direction,
     DirectionDecision,
     Endpoint,

@@ -4,8 +4,8 @@ import json
 from dataclasses import replace
 from ipaddress import IPv4Network
 
-from analysis.core.plan import CLIENT, DATABASE
-from analysis.facts import (
+from meshproof.lab.topology import DCS_ROLE
+from meshproof.model.facts import (
     Admission,
     Enforcement,
     FlowTrial,
@@ -20,7 +20,7 @@ from analysis.facts import (
     ProbeOutcome,
     RemoteEndpoints,
 )
-from lab.topology import DCS_ROLE
+from meshproof.model.plan import CLIENT, DATABASE
 from tests.topologies import aws_calico
 
 LAB = aws_calico("demo").plan

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from analysis.facts import PeerKind
-from analysis.policy.judges.access_table import render_access_table
+from meshproof.analysis.policy.judges.access_table import render_access_table
+from meshproof.model.facts import PeerKind
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,
     OTHER_PORT,

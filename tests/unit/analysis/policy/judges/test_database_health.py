@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.layer import Layer
-from analysis.core.verdict import Outcome
-from analysis.facts import Gap
-from analysis.policy.judges.database_health import judge_formation, judge_readiness
+from meshproof.analysis.policy.judges.database_health import judge_formation, judge_readiness
+from meshproof.model.facts import Gap
+from meshproof.model.layer import Layer
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, workloads
 from tests.unit.analysis.policy.judges.policy_world import EAST, PLAN, REGIONS, enforcement
 

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.core.plan import Cni
-from analysis.core.verdict import Outcome
-from analysis.facts import PolicyObject
-from analysis.policy.judges.allowed import judge_database_ports
-from analysis.policy.judges.rules import judge_matching
+from meshproof.analysis.policy.judges.allowed import judge_database_ports
+from meshproof.analysis.policy.judges.rules import judge_matching
+from meshproof.model.facts import PolicyObject
+from meshproof.model.plan import Cni
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.policy.judges import policy_world as world
 
 TESTS = world.PARTICIPANTS[world.role(world.EAST)].namespace

@@ -5,12 +5,12 @@ from ipaddress import IPv6Network
 
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.policy.decide import Evaluator
-from analysis.policy.judges.allowed import judge_database_ports
-from analysis.policy.judges.closed_world import remainder_findings
-from analysis.policy.judges.denied import judge_undeclared_ingress
-from analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.judges.allowed import judge_database_ports
+from meshproof.analysis.policy.judges.closed_world import remainder_findings
+from meshproof.analysis.policy.judges.denied import judge_undeclared_ingress
+from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.policy import test_remainder as remainder
 from tests.unit.analysis.policy.judges import policy_world as world
 

@@ -6,22 +6,26 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.core.plan import CLIENT, AllowedFlow, Cni, ExternalFlow
-from analysis.core.verdict import Outcome
-from analysis.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
-from analysis.policy.judges.admission import judge_admission
-from analysis.policy.judges.allowed import (
+from meshproof.analysis.policy.judges.admission import judge_admission
+from meshproof.analysis.policy.judges.allowed import (
     judge_clients,
     judge_console_port,
     judge_database_ports,
     judge_dns,
     judge_intra_region,
 )
-from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
-from analysis.policy.judges.intent import is_intended
-from analysis.policy.judges.observed import ObservedFlow
-from analysis.policy.judges.propagation import judge_baseline, judge_new_connections
-from lab.topology import DCS_ROLE
+from meshproof.analysis.policy.judges.denied import (
+    judge_undeclared_egress,
+    judge_undeclared_ingress,
+    judge_undeclared_ports,
+)
+from meshproof.analysis.policy.judges.intent import is_intended
+from meshproof.analysis.policy.judges.observed import ObservedFlow
+from meshproof.analysis.policy.judges.propagation import judge_baseline, judge_new_connections
+from meshproof.lab.topology import DCS_ROLE
+from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
+from meshproof.model.plan import CLIENT, AllowedFlow, Cni, ExternalFlow
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,

@@ -6,17 +6,17 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.core.layer import Layer
-from analysis.core.verdict import Outcome
-from analysis.facts import Admission, Gap, PolicyObject
-from analysis.policy.judges.admission import judge_admission
-from analysis.policy.judges.coverage import judge_policy_coverage
-from analysis.policy.judges.labels import judge_labels
-from analysis.policy.judges.remote_endpoints import judge_remote_endpoints
-from analysis.policy.judges.rules import judge_matching, judge_satisfiable
-from analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
-from analysis.policy.read import world_of
-from lab.cilium.isolation import isolation_policy
+from meshproof.analysis.policy.judges.admission import judge_admission
+from meshproof.analysis.policy.judges.coverage import judge_policy_coverage
+from meshproof.analysis.policy.judges.labels import judge_labels
+from meshproof.analysis.policy.judges.remote_endpoints import judge_remote_endpoints
+from meshproof.analysis.policy.judges.rules import judge_matching, judge_satisfiable
+from meshproof.analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
+from meshproof.analysis.policy.read import world_of
+from meshproof.lab.cilium.isolation import isolation_policy
+from meshproof.model.facts import Admission, Gap, PolicyObject
+from meshproof.model.layer import Layer
+from meshproof.model.verdict import Outcome
 from tests.topologies import azure_cilium
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,

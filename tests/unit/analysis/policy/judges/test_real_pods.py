@@ -5,14 +5,18 @@ from itertools import permutations, product
 
 import pytest
 
-from analysis.core.plan import CLIENT
-from analysis.core.verdict import Outcome
-from analysis.facts import Enforcement, Gap, PeerKind, ProbeOutcome
-from analysis.facts.policy import TEST_PODS_UNUSED
-from analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports, judge_dns
-from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
-from analysis.policy.judges.predicted import PolicyPredictor
-from analysis.policy.judges.propagation import judge_new_connections
+from meshproof.analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports, judge_dns
+from meshproof.analysis.policy.judges.denied import (
+    judge_undeclared_egress,
+    judge_undeclared_ingress,
+    judge_undeclared_ports,
+)
+from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.judges.propagation import judge_new_connections
+from meshproof.model.facts import Enforcement, Gap, PeerKind, ProbeOutcome
+from meshproof.model.facts.policy import TEST_PODS_UNUSED
+from meshproof.model.plan import CLIENT
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,

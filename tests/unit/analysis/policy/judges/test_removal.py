@@ -5,10 +5,10 @@ from itertools import product
 
 import pytest
 
-from analysis.core.plan import CLIENT
-from analysis.core.verdict import Outcome
-from analysis.facts import PolicyRemoval
-from analysis.policy.judges.removal import judge_removal
+from meshproof.analysis.policy.judges.removal import judge_removal
+from meshproof.model.facts import PolicyRemoval
+from meshproof.model.plan import CLIENT
+from meshproof.model.verdict import Outcome
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,
     PARTICIPANTS,

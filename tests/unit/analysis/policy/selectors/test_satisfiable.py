@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from analysis.policy.selectors.parser import parse_selector
-from analysis.policy.selectors.satisfiable import satisfiable, satisfiable_by_objects, satisfiable_by_subjects
-from analysis.policy.selectors.terms import (
+from meshproof.analysis.policy.selectors.parser import parse_selector
+from meshproof.analysis.policy.selectors.satisfiable import satisfiable, satisfiable_by_objects, satisfiable_by_subjects
+from meshproof.analysis.policy.selectors.terms import (
     All,
     And,
     Contains,

@@ -9,12 +9,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from analysis.core.fleet import Capability, DatabaseAccess, Fleet
-from analysis.facts import COCKROACHDB
-from probes.database.cockroachdb import CockroachDB
-from probes.database.concurrency import map_concurrently
-from probes.database.members import MemberCache
-from provision.pki import CertificateAuthority, node_certificate_sans
+from meshproof.model.facts import COCKROACHDB
+from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
+from meshproof.probes.database.cockroachdb import CockroachDB
+from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.members import MemberCache
+from meshproof.provision.pki import CertificateAuthority, node_certificate_sans
 from tests.topologies import aws_calico
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port

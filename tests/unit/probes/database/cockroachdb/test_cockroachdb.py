@@ -9,18 +9,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB
-from analysis.formation import client_access, membership, placement
-from analysis.history.operation import OperationResult, OperationType
-from analysis.survival.impact import missing_acceptance, predict_impact
-from probes.database import temporary
-from probes.database.cockroachdb import adapter as cockroachdb
-from probes.database.cockroachdb import rebalancing
-from probes.database.interface import DatabaseError, SessionError
-from probes.database.members import MemberCache
-from probes.observers.formation import database as observer
+from meshproof.analysis.formation import client_access, membership, placement
+from meshproof.analysis.survival.impact import missing_acceptance, predict_impact
+from meshproof.model.facts import COCKROACHDB
+from meshproof.model.facts.operation import OperationResult, OperationType
+from meshproof.model.fleet import OutageMode
+from meshproof.model.verdict import Outcome
+from meshproof.probes.database import temporary
+from meshproof.probes.database.cockroachdb import adapter as cockroachdb
+from meshproof.probes.database.cockroachdb import rebalancing
+from meshproof.probes.database.interface import DatabaseError, SessionError
+from meshproof.probes.database.members import MemberCache
+from meshproof.probes.observers.formation import database as observer
 from tests.unit.analysis.formation.database_world import workloads
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Range
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, LocalDialer, adapter

@@ -13,14 +13,14 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.core.fleet import OutageMode
-from analysis.core.plan import Canary
-from analysis.core.verdict import Outcome
-from analysis.facts import Impact
-from analysis.formation.placement import survival_table
-from analysis.history.operation import TABLE_OPERATIONS, OperationResult, OperationType
-from analysis.survival.impact import predict_impact
-from probes.database.cockroachdb import statements
+from meshproof.analysis.formation.placement import survival_table
+from meshproof.analysis.survival.impact import predict_impact
+from meshproof.model.facts import Impact
+from meshproof.model.facts.operation import TABLE_OPERATIONS, OperationResult, OperationType
+from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import Canary
+from meshproof.model.verdict import Outcome
+from meshproof.probes.database.cockroachdb import statements
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, adapter, served
 from tests.unit.probes.database.cockroachdb.real_cluster import real_cluster

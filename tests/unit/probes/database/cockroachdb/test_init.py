@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.facts import COCKROACHDB, Database
-from analysis.formation.members import planned_members
-from kube.errors import PodGone
-from kube.exec import ExecResult
-from probes.database.cockroachdb.init import ClientContainer, try_init
-from probes.observers.formation.database import probe_second_init
+from meshproof.analysis.formation.members import planned_members
+from meshproof.kube.errors import PodGone
+from meshproof.kube.exec import ExecResult
+from meshproof.model.facts import COCKROACHDB, Database
+from meshproof.probes.database.cockroachdb.init import ClientContainer, try_init
+from meshproof.probes.observers.formation.database import probe_second_init
 from tests.unit.analysis.formation.database_world import cockroachdb
 
 

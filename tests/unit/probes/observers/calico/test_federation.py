@@ -4,13 +4,18 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.facts import AccessKind, CredentialKind, NetworkDevice
-from kube.errors import ApiError
-from probes.observers.calico.components import observe_components, read_datapath, read_tigera_status
-from probes.observers.calico.federation import observe_federation, parse_typha_log, read_remote, verify_api_certificate
-from probes.observers.calico.services import BACKING_LABEL, FEDERATED, SELECTOR, SLICES, observe_services
-from probes.runtime.deploy import OWNED
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.kube.errors import ApiError
+from meshproof.model.facts import AccessKind, CredentialKind, NetworkDevice
+from meshproof.probes.observers.calico.components import observe_components, read_datapath, read_tigera_status
+from meshproof.probes.observers.calico.federation import (
+    observe_federation,
+    parse_typha_log,
+    read_remote,
+    verify_api_certificate,
+)
+from meshproof.probes.observers.calico.services import BACKING_LABEL, FEDERATED, SELECTOR, SLICES, observe_services
+from meshproof.probes.runtime.deploy import OWNED
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 EAST, OHIO = "us-east-1", "us-east-2"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())

@@ -5,11 +5,11 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.control_plane.sync import judge_known_identities
-from analysis.core.plan import mesh_name
-from analysis.core.verdict import Outcome
-from analysis.parsers.cilium import ListedIdentity
-from probes.observers.cilium.identities import missing_identities
+from meshproof.analysis.control_plane.sync import judge_known_identities
+from meshproof.analysis.parsers.cilium import ListedIdentity
+from meshproof.model.plan import mesh_name
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.cilium.identities import missing_identities
 from tests.unit.analysis.cilium_world import perfect_cilium
 
 WORLD = perfect_cilium()

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from analysis.core.plan import Cni, Encapsulation
-from analysis.facts import AccessKind
-from kube.errors import PodGone
-from probes.observers.cilium.api import query_agent
-from probes.observers.cilium.federation import observe_federation
-from probes.observers.cilium.kvstore import read_command, verify_kvstore_certificate, with_config_file
-from probes.observers.cilium.kvstoremesh import observe_kvstore_clients
-from probes.observers.cilium.settings import read_files, read_settings
-from probes.observers.tls.handshakes import self_signed_credential
+from meshproof.kube.errors import PodGone
+from meshproof.model.facts import AccessKind
+from meshproof.model.plan import Cni, Encapsulation
+from meshproof.probes.observers.cilium.api import query_agent
+from meshproof.probes.observers.cilium.federation import observe_federation
+from meshproof.probes.observers.cilium.kvstore import read_command, verify_kvstore_certificate, with_config_file
+from meshproof.probes.observers.cilium.kvstoremesh import observe_kvstore_clients
+from meshproof.probes.observers.cilium.settings import read_files, read_settings
+from meshproof.probes.observers.tls.handshakes import self_signed_credential
 from tests.topologies import aws_calico
 from tests.unit.probes.observers.cilium.test_observers import (
     EAST,

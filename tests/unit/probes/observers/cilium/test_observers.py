@@ -12,8 +12,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.plan import Cni, Encapsulation
-from analysis.facts import (
+from meshproof.analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
+from meshproof.kube.errors import ExecFailed, PodGone
+from meshproof.model.facts import (
     AccessKind,
     CredentialKind,
     FibRoute,
@@ -22,29 +23,39 @@ from analysis.facts import (
     NetworkDevice,
     PolicyEndpoint,
 )
-from analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
-from kube.errors import ExecFailed, PodGone
-from probes.observers import observe
-from probes.observers.cilium.addressing import read_blocks, read_pools
-from probes.observers.cilium.api import AgentPod, CliOutput, find_agent, list_agents, query_agent, split_outputs
-from probes.observers.cilium.components import read_datapath
-from probes.observers.cilium.federation import observe_federation, unsynced_clusters
-from probes.observers.cilium.forwarding import effective_routes, map_commands, read_tunnels
-from probes.observers.cilium.kvstore import classify_access, verify_kvstore_certificate, write_and_list_commands
-from probes.observers.cilium.services import GLOBAL, global_services, observe_services
-from probes.observers.cilium.settings import read_settings
-from probes.observers.control_plane import global_service
-from probes.observers.control_plane.global_service import (
+from meshproof.model.plan import Cni, Encapsulation
+from meshproof.probes.observers import observe
+from meshproof.probes.observers.cilium.addressing import read_blocks, read_pools
+from meshproof.probes.observers.cilium.api import (
+    AgentPod,
+    CliOutput,
+    find_agent,
+    list_agents,
+    query_agent,
+    split_outputs,
+)
+from meshproof.probes.observers.cilium.components import read_datapath
+from meshproof.probes.observers.cilium.federation import observe_federation, unsynced_clusters
+from meshproof.probes.observers.cilium.forwarding import effective_routes, map_commands, read_tunnels
+from meshproof.probes.observers.cilium.kvstore import (
+    classify_access,
+    verify_kvstore_certificate,
+    write_and_list_commands,
+)
+from meshproof.probes.observers.cilium.services import GLOBAL, global_services, observe_services
+from meshproof.probes.observers.cilium.settings import read_settings
+from meshproof.probes.observers.control_plane import global_service
+from meshproof.probes.observers.control_plane.global_service import (
     create_global_service,
     delete_global_service,
     probe_global_service,
 )
-from probes.observers.policy.remote_endpoints import read_identities
-from probes.observers.tls.handshakes import self_signed_credential
-from probes.runtime import deploy
-from probes.runtime.probe_pods import ProbePod, ProbeSet
-from scenarios.control_plane_outage import in_ipcache
-from scenarios.global_service import GlobalServiceScenario
+from meshproof.probes.observers.policy.remote_endpoints import read_identities
+from meshproof.probes.observers.tls.handshakes import self_signed_credential
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.scenarios.control_plane_outage import in_ipcache
+from meshproof.scenarios.global_service import GlobalServiceScenario
 from tests.topologies import aws_calico
 
 NO_PROBES = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())

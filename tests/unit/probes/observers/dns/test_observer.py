@@ -6,7 +6,11 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.facts import (
+from meshproof.kube.errors import ApiError
+from meshproof.lab import database
+from meshproof.lab.cluster.dns import corefile, node_port_service
+from meshproof.lab.cluster.manifests import config_map
+from meshproof.model.facts import (
     COCKROACHDB,
     CloudNetworks,
     DatabasePodDns,
@@ -16,12 +20,8 @@ from analysis.facts import (
     ProbeProtocol,
     QueryPurpose,
 )
-from analysis.facts.repetition import Repetition
-from kube.errors import ApiError
-from lab import database
-from lab.cluster.dns import corefile, node_port_service
-from lab.cluster.manifests import config_map
-from probes.observers.dns.resolution import (
+from meshproof.model.facts.repetition import Repetition
+from meshproof.probes.observers.dns.resolution import (
     build_queries,
     join_list,
     list_dns,

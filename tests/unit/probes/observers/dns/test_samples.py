@@ -9,14 +9,14 @@ import dns.message
 import dns.rcode
 import pytest
 
-from analysis.core.verdict import Outcome
-from analysis.dns.config import judge_upstreams
-from analysis.dns.resolution import judge_local_and_external_names, judge_nxdomain
-from analysis.facts import COCKROACHDB, Gap, SampleKind, ServiceSample
-from analysis.reachability.service_samples import check_samples
-from probes.observers import service_samples
-from probes.observers.dns.resolution import list_dns, service_paths
-from probes.observers.service_samples import ServicePath, sample_paths
+from meshproof.analysis.dns.config import judge_upstreams
+from meshproof.analysis.dns.resolution import judge_local_and_external_names, judge_nxdomain
+from meshproof.analysis.reachability.service_samples import check_samples
+from meshproof.model.facts import COCKROACHDB, Gap, SampleKind, ServiceSample
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers import service_samples
+from meshproof.probes.observers.dns.resolution import list_dns, service_paths
+from meshproof.probes.observers.service_samples import ServicePath, sample_paths
 from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import perfect_dns
 from tests.unit.probes.agent.test_dns import serving

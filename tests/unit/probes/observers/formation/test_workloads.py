@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import (
+from meshproof.kube.errors import ApiError
+from meshproof.model.facts import (
     BindingSubject,
     DatabasePod,
     DisruptionBudget,
@@ -12,9 +12,9 @@ from analysis.facts import (
     StatefulSet,
     VolumeClaim,
 )
-from kube.errors import ApiError
-from probes.observers.formation.capacity import pod_requests, read_node_capacities
-from probes.observers.formation.workloads import (
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.observers.formation.capacity import pod_requests, read_node_capacities
+from meshproof.probes.observers.formation.workloads import (
     observe_database_workloads,
     read_bindings,
     read_budgets,
@@ -23,7 +23,7 @@ from probes.observers.formation.workloads import (
     read_stateful_sets,
     read_storage_classes,
 )
-from probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 A, B = "us-east-1", "us-east-2"
 GIB = 1 << 30

@@ -9,10 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.plan import Encapsulation, Encryption
-from probes.agent.capture import attach_filter
-from probes.observers.mtu.capture import SNAP_BYTES, capture_filter, ciphertext_filter, dissect, encode_pcap
-from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate, internet_checksum
+from meshproof.model.plan import Encapsulation, Encryption
+from meshproof.probes.agent.capture import attach_filter
+from meshproof.probes.observers.mtu.capture import SNAP_BYTES, capture_filter, ciphertext_filter, dissect, encode_pcap
+from meshproof.probes.observers.mtu.crafted_packets import (
+    IP_IN_IP,
+    UDP,
+    build_udp_packet,
+    encapsulate,
+    internet_checksum,
+)
 
 PODS = (IPv4Network("192.168.0.0/18"), IPv4Network("192.168.64.0/18"))
 POD, OTHER_POD = IPv4Address("192.168.0.66"), IPv4Address("192.168.64.70")

@@ -4,9 +4,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.core.plan import Encapsulation
-from probes.observers.mtu import encapsulation
-from probes.runtime.probe_pods import ProbePod
+from meshproof.model.plan import Encapsulation
+from meshproof.probes.observers.mtu import encapsulation
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 
 def pods(**sizes):

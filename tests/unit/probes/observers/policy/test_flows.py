@@ -5,9 +5,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.facts import FlowTrial, Gap, Participant, PeerKind, ProbeMode, ProbeOutcome
-from probes.observers.policy import flows
-from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows
+from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.probes.observers.policy import flows
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows
 
 ENDPOINTS = [
     FlowEndpoint(Participant("east", PeerKind.NO_ROLE, f"pod-{n}", IPv4Address(f"10.1.0.{n}"))) for n in (1, 2)

@@ -6,12 +6,12 @@ from itertools import permutations, product
 
 import pytest
 
-from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
-from analysis.facts import Participant, PeerKind, ProbeMode
-from probes.observers.policy.flows import FlowEndpoint
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.pods import UNDECLARED_PORT, ports_to_probe, undeclared_port
-from probes.runtime.probe_pods import ProbePod
+from meshproof.model.facts import Participant, PeerKind, ProbeMode
+from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
+from meshproof.probes.observers.policy.flows import FlowEndpoint
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.pods import UNDECLARED_PORT, ports_to_probe, undeclared_port
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 POLICY = PolicyPlan(
     roles=(

@@ -5,12 +5,12 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
-from analysis.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
-from probes.observers.policy.flows import FlowEndpoint, TrialBatch
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.nodeport_bypass import _bypasses, probe_node_ports
-from probes.runtime.probe_pods import ProbePod
+from meshproof.model.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
+from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
+from meshproof.probes.observers.policy.flows import FlowEndpoint, TrialBatch
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.nodeport_bypass import _bypasses, probe_node_ports
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 SQL, OTHER = 26257, 5432
 POLICY = PolicyPlan(
@@ -96,5 +96,5 @@ def test_closed_node_port_needs_healthy_source(matrix, monkeypatch, outcome, unh
         trials = tuple(FlowTrial(flow.source, flow.target, "TCP", flow.port, outcome) for flow in probed)
         return TrialBatch(trials, frozenset(flow.source for flow in probed if unhealthy))
 
-    monkeypatch.setattr("probes.observers.policy.flows._try_once", try_once)
+    monkeypatch.setattr("meshproof.probes.observers.policy.flows._try_once", try_once)
     assert {gap.parts for gap in probe_node_ports(None, matrix).gaps} == {(part,)}

@@ -9,25 +9,25 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.core.fleet import Capability
-from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
-from analysis.core.verdict import Outcome
-from analysis.facts import FlowTrial, PeerKind, Policies, PolicyObject, PolicyService, ProbeMode, ProbeOutcome
-from analysis.policy.judges.admission import judge_admission
-from analysis.policy.judges.denied import judge_undeclared_ingress
-from kube.errors import ApiError
-from probes.observers.policy import enforcement, flows
-from probes.observers.policy.admission import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
-from probes.observers.policy.endpoints import _in_cluster
-from probes.observers.policy.enforcement import observe_enforcement
-from probes.observers.policy.flows import TrialBatch
-from probes.observers.policy.objects import observe_policies, read_policies
-from probes.observers.policy.pods import TEST_POD_ROLE
-from probes.observers.policy.port_scan import SweepResults
-from probes.observers.policy.remote_endpoints import read_network_sets
-from probes.observers.policy.spoofing import SPOOFING_DISABLED
-from probes.runtime import deploy
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.analysis.policy.judges.admission import judge_admission
+from meshproof.analysis.policy.judges.denied import judge_undeclared_ingress
+from meshproof.kube.errors import ApiError
+from meshproof.model.facts import FlowTrial, PeerKind, Policies, PolicyObject, PolicyService, ProbeMode, ProbeOutcome
+from meshproof.model.fleet import Capability
+from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.policy import enforcement, flows
+from meshproof.probes.observers.policy.admission import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
+from meshproof.probes.observers.policy.endpoints import _in_cluster
+from meshproof.probes.observers.policy.enforcement import observe_enforcement
+from meshproof.probes.observers.policy.flows import TrialBatch
+from meshproof.probes.observers.policy.objects import observe_policies, read_policies
+from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
+from meshproof.probes.observers.policy.port_scan import SweepResults
+from meshproof.probes.observers.policy.remote_endpoints import read_network_sets
+from meshproof.probes.observers.policy.spoofing import SPOOFING_DISABLED
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CRD = "/apis/crd.projectcalico.org/v1"

@@ -5,15 +5,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
-from analysis.facts import Participant, PeerKind
-from kube.errors import ProbeError
-from probes.observers.policy import port_scan
-from probes.observers.policy.flows import FlowEndpoint
-from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.port_scan import SweepWidth, sweep_ports
-from probes.runtime.agent_client import AgentRun
-from probes.runtime.probe_pods import ProbePod
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Participant, PeerKind
+from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
+from meshproof.probes.observers.policy import port_scan
+from meshproof.probes.observers.policy.flows import FlowEndpoint
+from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
+from meshproof.probes.runtime.agent_client import AgentRun
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 SQL = 26257
 POLICY = PolicyPlan((PolicyRole("database", "app", "db"),), (AllowedFlow("database", "database", (SQL,)),))

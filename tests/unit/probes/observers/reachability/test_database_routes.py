@@ -3,10 +3,10 @@
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
-from analysis.core.verdict import Outcome
-from analysis.reachability.database_paths import judge_database_routes
-from probes.observers.database_pods import MemberPod
-from probes.observers.reachability import database
+from meshproof.analysis.reachability.database_paths import judge_database_routes
+from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.database_pods import MemberPod
+from meshproof.probes.observers.reachability import database
 from tests.topologies import aws_calico
 
 NODES = {("east", "a"): IPv4Address("10.0.0.2"), ("west", "b"): IPv4Address("10.1.0.2")}

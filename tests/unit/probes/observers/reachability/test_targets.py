@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import permutations
 
-from probes.observers.reachability.matrix import choose_targets
-from probes.runtime.probe_pods import ProbePod
+from meshproof.probes.observers.reachability.matrix import choose_targets
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 PROBES = [
     ProbePod(region, node, "meshproof", f"{node}-{suffix}", on_host=suffix == "host")

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.plan import DatabasePlan
-from analysis.facts import COCKROACHDB, DatabasePort, LoginKind
-from lab.database import patroni
-from probes.observers.database_pods import MemberPod, list_members
-from probes.observers.tls.authentication import (
+from meshproof.lab.database import patroni
+from meshproof.model.facts import COCKROACHDB, DatabasePort, LoginKind
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.observers.database_pods import MemberPod, list_members
+from meshproof.probes.observers.tls.authentication import (
     REPLICATOR,
     HandshakeProbe,
     LoginCredentials,
@@ -22,10 +22,10 @@ from probes.observers.tls.authentication import (
     parse_handshake,
     parse_login,
 )
-from probes.observers.tls.certificates import describe_certificates, forged_credential, key_fingerprint
-from probes.observers.tls.handshakes import load_certificates
-from probes.observers.tls.observer import mark_ca_keys
-from probes.observers.tls.secrets import FILES_SCRIPT, parse_files, read_secrets
+from meshproof.probes.observers.tls.certificates import describe_certificates, forged_credential, key_fingerprint
+from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.observers.tls.observer import mark_ca_keys
+from meshproof.probes.observers.tls.secrets import FILES_SCRIPT, parse_files, read_secrets
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 PLAN = DatabasePlan(engine="postgresql")

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.fleet import VantageKind, VantagePoint
-from analysis.facts import (
+from meshproof.kube.errors import DeadlineExceeded, ExecFailed
+from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
     Gap,
@@ -19,9 +19,9 @@ from analysis.facts import (
     ProbeEndpoint,
     ProbeOutcome,
 )
-from kube.errors import DeadlineExceeded, ExecFailed
-from probes.observers.inventory import read_node, read_pod
-from probes.observers.underlay.nodes import (
+from meshproof.model.fleet import VantageKind, VantagePoint
+from meshproof.probes.observers.inventory import read_node, read_pod
+from meshproof.probes.observers.underlay.nodes import (
     public_nodes,
     read_clock,
     read_settings,
@@ -30,9 +30,9 @@ from probes.observers.underlay.nodes import (
     ssh_login_as_probe,
     with_persistence,
 )
-from probes.observers.underlay.sysctl import parse_persistence
-from probes.quantity import parse_quantity
-from probes.runtime.probe_pods import ProbePod
+from meshproof.probes.observers.underlay.sysctl import parse_persistence
+from meshproof.probes.quantity import parse_quantity
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 A = ProbeEndpoint("east", "east-1", "east-1", IPv4Address("10.0.1.10"), True)
 B = ProbeEndpoint("west", "west-1", "west-1", IPv4Address("10.1.1.10"), True)

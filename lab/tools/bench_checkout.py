@@ -1,0 +1,152 @@
+"""Export the baseline commit, and run and time commands in it or in the working tree."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+from meshproof.storage.cache import cache_directory
+
+BASELINE = "97d0e164103982003f1f6e3822718e84fcc9a8e9"
+GATE_EXIT_CODES = (0, 1, 11)
+COMMAND_TIMEOUT = timedelta(minutes=30)
+CLEANUP_TIMEOUT = timedelta(seconds=30)
+
+
+class BenchError(Exception):
+    """A measurement failed."""
+
+
+@dataclass(frozen=True)
+class Timing:
+    """The output of a command and its wall-clock seconds.
+
+    Attributes:
+        cpu_s: the CPU seconds of the command and of the descendants that it waited for, such as pytest-xdist workers.
+        machine_cpu_s: the CPU seconds of the whole machine in that time.
+    """
+
+    output: str
+    wall_s: float
+    cpu_s: float
+    machine_cpu_s: float
+
+
+@dataclass(frozen=True)
+class Checkout:
+    """A source tree with its interpreter. `profiles` has the tree's own names for lab profiles."""
+
+    root: Path
+    python: str
+    profiles: Mapping[str, str]
+
+    def run(self, *argv: str, accept: Sequence[int] = (0,)) -> Timing:
+        """Run a command in the tree. Raises `BenchError` if it times out or its exit code is not in `accept`."""
+        environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+        started, children, busy = time.perf_counter(), _children_seconds(), _busy_seconds()
+        # Use a new session, so that the child receives Ctrl-C only once, from this process.
+        process = subprocess.Popen(
+            argv,
+            cwd=self.root,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        try:
+            output, errors = process.communicate(timeout=COMMAND_TIMEOUT.total_seconds())
+        except subprocess.TimeoutExpired:
+            raise BenchError(f"`{' '.join(argv)[:200]}` in {self.root} timed out after {COMMAND_TIMEOUT}") from None
+        finally:
+            _interrupt(process)
+        if process.returncode not in accept:
+            detail = (output + errors)[-2000:]
+            raise BenchError(f"`{' '.join(argv)[:200]}` in {self.root} exited with {process.returncode}:\n{detail}")
+        return Timing(output, time.perf_counter() - started, _children_seconds() - children, _busy_seconds() - busy)
+
+    @contextmanager
+    def lab(self, profile: str, *options: str) -> Iterator[tuple[Path, float]]:
+        """Yield the environment file of a running lab and the seconds that it took to start."""
+        name, command = f"bench-{os.getpid()}", (self.python, "-m", "meshproof", "lab")
+        try:
+            up = self.run(*command, "up", f"lab:{self.profiles.get(profile, profile)}", "--name", name, *options)
+            yield Path(json.loads(self.run(*command, "status", name, "--json").output)["environment"]), up.wall_s
+        finally:
+            self.run(*command, "down", name, accept=(0, 4))  # 4: the lab was never created
+
+    def run_suites(self, environment: Path, requirements: Sequence[str] = ()) -> tuple[Timing, dict[str, Any]]:
+        """Run the non-disruptive checks with `-n auto`; return the timing and the content of compliance.json."""
+        with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as reports:
+            timing = self.run(
+                *(self.python, "-m", "pytest", "suites/", "-m", "not disruptive", "-n", "auto", "-q"),
+                *("--env", str(environment), "--reports", reports),
+                *(f"--requirement={requirement}" for requirement in requirements),
+                accept=GATE_EXIT_CODES,
+            )
+            if not (report := Path(reports, "latest", "compliance.json")).exists():
+                raise BenchError(f"the suites in {self.root} wrote no report:\n{timing.output[-2000:]}")
+            return timing, json.loads(report.read_text())
+
+
+CURRENT = Checkout(Path(__file__).resolve().parents[2], sys.executable, {})
+
+
+def export_baseline(commit: str = BASELINE) -> Checkout:
+    """Return the commit as a tree in the user's cache, with a virtual environment from its own requirements.
+
+    Raises:
+        BenchError: the commit is not in this clone, or its setup failed.
+    """
+    root = cache_directory() / "bench" / commit[:7]
+    real_nodes = {"aws-calico": "kubeadm-calico", "azure-cilium": "kubeadm-cilium"}
+    baseline = Checkout(root, str(root / ".venv/bin/python"), real_nodes)
+    if not root.exists():
+        try:
+            CURRENT.run("git", "cat-file", "-e", f"{commit}^{{commit}}")
+        except (BenchError, FileNotFoundError):
+            raise BenchError(
+                f"the baseline commit {commit[:7]} is not in {CURRENT.root}; use a git clone with the full history "
+                "(git fetch --unshallow)"
+            ) from None
+        root.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=root.parent) as scratch:
+            CURRENT.run("git", "archive", "--prefix=tree/", f"--output={scratch}/tree.tar", commit)
+            CURRENT.run("tar", "-xf", f"{scratch}/tree.tar", "-C", scratch)
+            Path(scratch, "tree").rename(root)
+    baseline.run("sh", ".ci/setup.sh")
+    return baseline
+
+
+def _children_seconds() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
+
+
+def _busy_seconds() -> float:
+    """Return the CPU time of all processors since boot, from /proc/stat (proc_stat(5))."""
+    user, nice, system, _idle, _iowait, irq, softirq = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")
+
+
+def _interrupt(process: subprocess.Popen[str]) -> None:
+    """Send SIGINT to a running process, and kill it if it does not exit in time."""
+    if process.poll() is None:
+        process.send_signal(signal.SIGINT)
+        try:
+            process.communicate(timeout=CLEANUP_TIMEOUT.total_seconds())
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.communicate()

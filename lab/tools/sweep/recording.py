@@ -1,0 +1,141 @@
+"""A pytest plugin that records the API responses of a run of the suites, with `--responses DIR`."""
+
+from __future__ import annotations
+
+import pickle
+import re
+import shutil
+from collections.abc import Generator
+from copy import deepcopy
+from dataclasses import dataclass, field
+from inspect import signature
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from meshproof.fixtures.environment import current_fleet, live_source
+from meshproof.fixtures.requirements import requirement_of
+from meshproof.fixtures.run import RUN
+from meshproof.lab.tools.sweep.transport import InjectionPoint, Responses, SweepTransport
+from meshproof.model.fleet import Fleet
+from meshproof.probes.observers import observe
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.storage.serialization import from_json, to_json
+
+FILE = "recording.pickle"
+FIXTURES = frozenset({"plan", "facts", "evidence", "require"})
+"""Checks that take any other fixture make requests of their own, and are not swept."""
+
+TEARDOWN = re.compile(r'^DELETE |"op": "stop"')
+"""After such a request an observer's pods, Services or captures are gone, so that no more can be recorded."""
+
+
+@dataclass
+class SweepRecording:
+    """One run of the suites.
+
+    Attributes:
+        checks: the applicable checks, as (requirement, module, function).
+        facts: by family, as observed.
+        responses: by family.
+        live: facts per point, for a family that uses streams: TLS cannot be replayed, so failures are injected live.
+    """
+
+    fleet: Fleet
+    run_id: str
+    probe_set: ProbeSet
+    checks: list[tuple[str, str, str]] = field(default_factory=list)
+    facts: dict[str, Any] = field(default_factory=dict)
+    responses: dict[str, Responses] = field(default_factory=dict)
+    live: dict[str, dict[InjectionPoint, Any]] = field(default_factory=dict)
+
+    def observe(self, family: str, mesh: Mesh, transport: SweepTransport) -> Any:
+        """Run the real observer; returns the facts, or the exception that makes their checks inconclusive."""
+        with transport.installed():
+            try:
+                return observe(family, mesh, self.probe_set)
+            except Exception as error:
+                return error
+
+    def record(self, family: str, mesh: Mesh) -> Any:
+        """Observe a family, and also record the requests that are only made after another has failed."""
+        first = SweepTransport({}, self.run_id, "all")
+        facts = self.observe(family, mesh, first)
+        if isinstance(facts, Exception):
+            raise facts
+        if any(request.kind == "stream" for request in first.counts):
+            points = (InjectionPoint(request, name) for request in first.counts for name in request.failures)
+            self.live[family] = {
+                point: self.observe(family, mesh, SweepTransport({}, self.run_id, "all", point)) for point in points
+            }
+            return facts
+        self.responses[family] = first.responses
+        torn_down = any(TEARDOWN.search(request.content) for request in first.counts)
+        for request in () if torn_down else first.counts:
+            self.observe(
+                family, mesh, SweepTransport(first.responses, self.run_id, "new", InjectionPoint(request, "error"))
+            )
+        return facts
+
+
+_RECORDING = pytest.StashKey[SweepRecording]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the options."""
+    parser.addoption("--responses", type=Path, metavar="DIR", help="where to write the recording; it holds keys")
+    parser.addoption("--family", action="append", help="keep responses for this family only, and facts for the others")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Gather each family on first use, one at a time, because the transport intercepts the whole process."""
+    no_prefetch = patch("meshproof.fixtures.environment.needed_families", return_value=frozenset())
+    no_prefetch.start()
+    config.add_cleanup(no_prefetch.stop)
+
+
+def pytest_collection_modifyitems(items: list[Any]) -> None:
+    """Keep the checks that only judge facts."""
+    items[:] = [item for item in items if FIXTURES.issuperset(signature(item.function).parameters)]
+
+
+def pytest_runtest_call(item: Any) -> None:
+    """Record a check that applies to this environment."""
+    module = ".".join(item.path.relative_to(item.config.rootpath).with_suffix("").parts)
+    item.config.stash[_RECORDING].checks.append((requirement_of(item), module, item.name))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
+    """Record every family that a check reads."""
+    config, folder = session.config, session.config.option.responses
+    run, fleet, source = config.stash[RUN], current_fleet(config), live_source(config)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    recording = config.stash[_RECORDING] = SweepRecording(_detached(fleet, folder), run.id, source.probe_set(run))
+    unrecorded = source.observe
+    recording.facts["networks"] = unrecorded("networks", run, fleet)
+
+    def recorded(family: str, *_: object) -> object:
+        if family != "networks" and family in (config.option.family or [family]):
+            facts = recording.record(family, source.mesh(run, fleet))
+        else:
+            facts = unrecorded(family, run, fleet)
+        recording.facts[family] = deepcopy(facts)  # judges attach their caches to facts
+        return facts
+
+    with patch.object(source, "observe", recorded):
+        result = yield
+    (folder / FILE).write_bytes(pickle.dumps(recording))
+    return result
+
+
+def _detached(fleet: Fleet, folder: Path) -> Fleet:
+    """Return the fleet with copies of its kubeconfigs and certificates, so that replays outlive the lab."""
+    text = to_json(fleet)
+    for number, path in enumerate(set(re.findall(rf'"({re.escape(str(fleet.state_dir))}/[^"]+)"', text))):
+        if Path(path).is_file():
+            text = text.replace(f'"{path}"', f'"{shutil.copy(path, folder / str(number))}"')
+    return from_json(Fleet, text)

@@ -1,0 +1,144 @@
+"""Replay recorded observers with one failing request at a time, and compare the verdicts."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass, field
+from importlib import import_module
+from inspect import signature
+from random import Random
+from typing import Any, NamedTuple
+from unittest.mock import Mock
+
+from meshproof.lab.tools.sweep.failures import REPEAT
+from meshproof.lab.tools.sweep.recording import SweepRecording
+from meshproof.lab.tools.sweep.transport import InjectionPoint, Request, SweepTransport
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Outcome, Verdict
+from meshproof.probes.runtime.mesh import Mesh
+
+
+class ReplayedVerdict(NamedTuple):
+    """A check's outcome, reason, number of examined objects, and the fact families that it read."""
+
+    outcome: Outcome
+    reason: str
+    examined: int
+    families: set[str]
+
+
+@dataclass
+class SweepResult:
+    """The sweep of one family in one recording.
+
+    Attributes:
+        requests: distinct requests.
+        points: combinations of a request and a failure that were tried.
+        compound: points after which a request had no recorded response, and failed as well.
+        flips: forbidden changes of a verdict, and other reasons for which the sweep fails; one line each.
+    """
+
+    requests: int = 0
+    points: int = 0
+    compound: int = 0
+    flips: list[str] = field(default_factory=list)
+
+
+class _Facts:
+    """Stands in for the `facts` fixture."""
+
+    def __init__(self, families: Mapping[str, Any]) -> None:
+        self._families = families
+        self.used: set[str] = set()
+
+    def __getattr__(self, family: str) -> Any:
+        self.used.add(family)
+        facts = self._families.get(family, LookupError(family))
+        if isinstance(facts, Exception):
+            raise RequirementInconclusive(str(facts))
+        return facts
+
+
+def judge(check: tuple[str, str, str], plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
+    """Call a check without pytest. As in a run, the first verdict other than met is the result."""
+    function = getattr(import_module(check[1]), check[2])
+    facts = _Facts(families)
+    verdicts: list[Verdict] = []
+    fixtures = {"plan": plan, "facts": facts, "require": verdicts.append}
+    try:
+        function(**{name: fixtures.get(name) or Mock() for name in signature(function).parameters})
+    except Exception as error:
+        outcome = Outcome.VIOLATED if isinstance(error, AssertionError) else Outcome.INCONCLUSIVE
+        verdicts.append(Verdict(outcome, "", repr(error)))
+    verdict = next((each for each in verdicts if each.outcome is not Outcome.MET), verdicts[-1])
+    return ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, facts.used)
+
+
+def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
+    """A failed request may only make a verdict inconclusive; a missing permission may also make it not tested.
+
+    Staying met over fewer objects counts as a flip: a violation among the others would have been hidden.
+    """
+    if after.outcome is before.outcome:
+        return after.outcome is Outcome.MET and after.examined < before.examined
+    return after.outcome is not Outcome.INCONCLUSIVE and (failure, after.outcome) != ("forbidden", Outcome.NOT_TESTED)
+
+
+def select_points(counts: Counter[Request], sample: int | None) -> list[InjectionPoint]:
+    """Return all (request, failure) pairs, or a sample that covers as many requests as possible."""
+    random, ranked = Random(0), []
+    for request, count in counts.items():
+        names = [name for name in request.failures if name != REPEAT or count > 1]
+        ranks = random.sample(range(len(names)), len(names))
+        ranked += [
+            (rank + random.random(), InjectionPoint(request, name)) for rank, name in zip(ranks, names, strict=True)
+        ]
+    return sorted(point for _, point in sorted(ranked)[:sample])  # by request, so that equal facts are adjacent
+
+
+@cached_on_facts
+def _baseline(recording: SweepRecording) -> dict[tuple[str, str, str], ReplayedVerdict]:
+    return {check: judge(check, recording.fleet.plan, recording.facts) for check in recording.checks}
+
+
+def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
+    """Fail each request of a family in turn, and judge again the checks that read it."""
+    plan, result = recording.fleet.plan, SweepResult()
+    baseline = {check: each for check, each in _baseline(recording).items() if family in each.families}
+    recent = deque([(recording.facts[family], baseline)], maxlen=4)
+    for point, facts in _observations(recording, family, result, sample):
+        judged = next((verdicts for known, verdicts in recent if known == facts), {})
+        if not judged:
+            judged = {check: judge(check, plan, recording.facts | {family: facts}) for check in baseline}
+            recent.append((facts, judged))
+        for check, before in baseline.items():
+            after = judged[check]
+            if is_flip(before, after, point.failure) if point else after.outcome is not before.outcome:
+                cause = f"{point.failure} of {point.request}" if point else "replay without a failure"
+                change = f"{before.outcome.value} -> {after.outcome.value}"
+                result.flips.append(f"{check[0]} {change} | {cause} | {after.reason}")
+    return result
+
+
+def _observations(
+    recording: SweepRecording, family: str, result: SweepResult, sample: int | None
+) -> Iterator[tuple[InjectionPoint | None, Any]]:
+    """Yield the facts of a replay without a failure, then those of each point. Update the counts in `result`."""
+    if live := recording.live.get(family):
+        result.requests, result.points = len({point.request for point in live}), len(live)
+        yield from live.items()
+        return
+    with closing(Mesh(recording.fleet, recording.run_id, lambda: recording.facts["networks"])) as mesh:
+        control = SweepTransport(recording.responses[family], recording.run_id)
+        yield None, recording.observe(family, mesh, control)
+        result.requests = len(control.counts)
+        result.flips += (f"not repeatable | {request}" for request in control.unrecorded)
+        for point in () if result.flips else select_points(control.counts, sample):
+            transport = SweepTransport(control.responses, recording.run_id, point=point)
+            yield point, recording.observe(family, mesh, transport)
+            result.points += point.request in transport.counts
+            result.compound += bool(transport.unrecorded)

@@ -1,0 +1,79 @@
+"""Detect network partitions between regions from the reachability matrix.
+
+Operations that need cross-region connectivity use this to fail fast instead of timing out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain
+
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.facts import ProbeEndpoint, ProbeOutcome, ProbeProtocol, ProbeScope, ReachabilityMatrix
+
+
+@dataclass(frozen=True)
+class Partitions:
+    """The region pairs that have no connectivity in either direction."""
+
+    pairs: frozenset[frozenset[str]] = frozenset()
+
+    def between(self, region: str, other: str) -> bool:
+        """Return whether two regions are partitioned from each other."""
+        return frozenset((region, other)) in self.pairs
+
+    def components(self, regions: Iterable[str]) -> tuple[tuple[str, ...], ...]:
+        """Group the regions into connected components."""
+        components: list[tuple[str, ...]] = []
+        for region in regions:
+            adjacent = [
+                component for component in components if not all(self.between(region, other) for other in component)
+            ]
+            components = [
+                *(component for component in components if component not in adjacent),
+                (*chain.from_iterable(adjacent), region),
+            ]
+        return tuple(components)
+
+
+@cached_on_facts
+def find_partitions(matrix: ReachabilityMatrix, *, nodes: bool = False) -> Partitions:
+    """Return the region pairs for which every conclusive pod probe failed.
+
+    Args:
+        matrix: the probe results.
+        nodes: require that every node-to-node probe failed too.
+    """
+    pairs = _unreachable_pairs(matrix)
+    return Partitions(pairs & _unreachable_pairs(matrix, on_host=True) if nodes else pairs)
+
+
+def _unreachable_pairs(matrix: ReachabilityMatrix, *, on_host: bool = False) -> frozenset[frozenset[str]]:
+    probed: set[tuple[str, str]] = set()
+    connected: set[tuple[str, str]] = set()
+    for source, target, _protocol, passed in cross_region_probes(matrix, on_host=on_host):
+        pair = source.region, target.region
+        probed.add(pair)
+        if passed:
+            connected.add(pair)
+    return frozenset(map(frozenset, probed)) - frozenset(map(frozenset, connected))
+
+
+def cross_region_probes(
+    matrix: ReachabilityMatrix, *, on_host: bool = False
+) -> Iterator[tuple[ProbeEndpoint, ProbeEndpoint, ProbeProtocol, bool]]:
+    """Yield (source, target, protocol, passed) for each conclusive cross-region probe between pods or hosts.
+
+    Endpoints that failed their loopback control are excluded, which distinguishes a node failure from a path failure.
+    """
+    healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
+    endpoints = [endpoint if index in healthy else None for index, endpoint in enumerate(matrix.endpoints)]
+    for protocol in ProbeProtocol:
+        probes = matrix.select(ProbeScope.BETWEEN_HOSTS if on_host else ProbeScope.BETWEEN_CLUSTERS, protocol)
+        for source_index, target_index, outcome in zip(probes.source, probes.target, probes.outcome, strict=True):
+            source, target = endpoints[source_index], endpoints[target_index]
+            if source is None or target is None or outcome is ProbeOutcome.INCONCLUSIVE:
+                continue
+            if source.region != target.region:
+                yield source, target, protocol, outcome is ProbeOutcome.OPEN

@@ -1,0 +1,67 @@
+"""Detect connections whose observed result differs from what the network policy objects predict."""
+
+from __future__ import annotations
+
+from meshproof.analysis.diagnosis.contradictions import Contradiction
+from meshproof.analysis.policy.judges.connectivity import WorkingPaths
+from meshproof.analysis.policy.judges.flows import flow_subject, format_flows, group_by_peers, observed_flows
+from meshproof.analysis.policy.judges.observed import PROPAGATION_MODES, FlowResult, ObservedFlow, describe_participant
+from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.model.facts import Enforcement, Policies
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Plan
+
+
+def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement) -> tuple[Contradiction, ...]:
+    """Return the disagreements between predicted and observed flows, grouped by source and target.
+
+    An allowed flow that fails counts only if other traffic passes between the same nodes. A denied flow that succeeds
+    always counts.
+    """
+    predicted = PolicyPredictor(plan, policies, enforcement.participants)
+    flows = [
+        flow for flow in observed_flows(enforcement) if flow.trial.mode not in PROPAGATION_MODES and flow.target.healthy
+    ]
+    paths = WorkingPaths(flows)
+    mismatches = [flow for flow in flows if _is_conclusive(flow, paths) and predicted.disagrees(flow)]
+    contradictions = []
+    for group in group_by_peers(mismatches).values():
+        for result in (FlowResult.PASSED, FlowResult.BLOCKED):
+            if matching := [flow for flow in group if flow.result is result]:
+                contradictions.append(_contradiction(matching, predicted))
+    return tuple(contradictions)
+
+
+def _is_conclusive(flow: ObservedFlow, paths: WorkingPaths) -> bool:
+    if flow.result is FlowResult.BLOCKED:
+        return flow.trial.control is not False and paths.is_open(flow)
+    return flow.result is FlowResult.PASSED
+
+
+def _contradiction(group: list[ObservedFlow], predicted: PolicyPredictor) -> Contradiction:
+    first = group[0]
+    if first.result is FlowResult.PASSED:
+        meaning = (
+            "the policy exists but is not enforced: the node's agent has not programmed it, or SNAT changes the "
+            "source address"
+        )
+        remedy = "check the agent's log, the rules programmed on the node, and the source address that the pod sees"
+    else:
+        meaning = (
+            "the policy engine misidentifies the peer (an unknown remote pod, or stale labels), or another packet "
+            "filter drops the traffic first"
+        )
+        remedy = "compare the pod's address, labels and identity in the policy engine with the Kubernetes API"
+    pairs = format_list(dict.fromkeys(f"{flow.source.name} -> {flow.target.name}" for flow in group))
+    outcome = "was allowed" if first.result is FlowResult.PASSED else "was blocked"
+    data = f"{format_flows(group)} {outcome} ({pairs})"
+    return Contradiction(
+        flow_subject(first), _describe_prediction(first, predicted), data, meaning, remedy, "policy objects and packets"
+    )
+
+
+def _describe_prediction(flow: ObservedFlow, predicted: PolicyPredictor) -> str:
+    return (
+        f"{describe_participant(flow.source)} to {describe_participant(flow.target)}, "
+        f"{flow.port_label}: {predicted.describe(flow)}"
+    )

@@ -1,0 +1,98 @@
+"""Follow a query for a remote zone through a cluster's NodeLocal DNSCache and DNS servers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from meshproof.analysis.dns.coredns import Forward, QueryHandling, load_corefile, trace_query
+from meshproof.analysis.dns.coredns_plugins import Version, parse_version
+from meshproof.analysis.dns.kube_dns import NODE_CACHE_TTL_S, kube_dns_corefile, with_stub_domains
+from meshproof.analysis.dns.zones import domain_owner, shared_zone
+from meshproof.analysis.parsers.corefile import Corefile
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.facts import Dns, DnsConfiguration
+from meshproof.model.plan import Plan, RegionPlan
+
+CLUSTER_DNS_PLACEHOLDER = "__PILLAR__CLUSTER__DNS__"
+"""NodeLocal DNSCache replaces this with the ClusterIP of the cluster's DNS when it starts."""
+
+
+@dataclass(frozen=True)
+class RemoteForward:
+    """The `forward` that sends another region's zone out of a cluster.
+
+    Attributes:
+        hops: the handling by each local server, starting at the client.
+    """
+
+    zone: str
+    forward: Forward
+    hops: tuple[QueryHandling, ...]
+
+
+def load_configuration(config: DnsConfiguration, versions: Sequence[Version] = ()) -> Corefile:
+    """Return the Corefile of CoreDNS, or its equivalent for kube-dns."""
+    if config.kube_dns_domain:
+        return with_stub_domains(kube_dns_corefile(config.kube_dns_domain), config.files)
+    return replace(load_corefile(config.files, versions, config.mounts, config.default_port), port=config.port)
+
+
+@cached_on_facts
+def server_corefiles(dns: Dns) -> dict[str, Corefile]:
+    """Map regions to the configuration of their DNS servers, validated for the running releases."""
+    return {
+        config.region: load_configuration(
+            config, sorted({parse_version(server.version) for server in dns.servers if server.region == config.region})
+        )
+        for config in dns.configurations
+    }
+
+
+@cached_on_facts
+def cache_corefiles(dns: Dns) -> dict[str, Corefile]:
+    """Map regions to the configuration of their NodeLocal DNSCache, without the warnings about its placeholders."""
+    caches = {
+        each.region: with_stub_domains(load_configuration(each), each.files, NODE_CACHE_TTL_S) for each in dns.caches
+    }
+    return {region: replace(corefile, problems=corefile.errors) for region, corefile in caches.items()}
+
+
+def all_corefiles(dns: Dns) -> list[tuple[str, Corefile]]:
+    """Return (region, configuration) for servers and caches."""
+    return [*server_corefiles(dns).items(), *cache_corefiles(dns).items()]
+
+
+def stays_in_cluster(dns: Dns, region: str, forward: Forward) -> bool:
+    """Return whether all upstreams are the region's own DNS servers."""
+    local = {frontend.address for frontend in dns.frontends if frontend.region == region}
+    return all(each.text == CLUSTER_DNS_PLACEHOLDER or each.address in local for each in forward.upstreams)
+
+
+def trace_from_pod(dns: Dns, region: str, name: str) -> tuple[QueryHandling, ...]:
+    """Return how each server of a region handles a pod's query; empty if the configuration is unknown."""
+    servers, cache = server_corefiles(dns).get(region), cache_corefiles(dns).get(region)
+    if servers is None or cache is None:
+        return (trace_query(servers, name),) if servers else ()
+    first = trace_query(cache, name)
+    if first.forward and stays_in_cluster(dns, region, first.forward):
+        return first, trace_query(servers, first.name)
+    return (first,)
+
+
+def remote_forward(plan: Plan, dns: Dns, region: str, owner: str, host: str = "name") -> RemoteForward | None:
+    """Return the region's forward for HOST in the owner's zone, unless it also covers other regions' zones."""
+    zone = shared_zone(plan, owner)
+    hops = trace_from_pod(dns, region, f"{host}.{zone}")
+    if plan.uses_clusterset or not hops or not (forward := hops[-1].forward):
+        return None
+    scopes = (hops[-1].zone or ".", forward.base)
+    specific = any(scope == zone or domain_owner(plan, scope) == owner for scope in scopes)
+    return RemoteForward(zone, forward, hops) if specific else None
+
+
+def planned_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[RegionPlan, RegionPlan, RemoteForward]]:
+    """Yield (forwarding region, zone owner, forward) for each planned forward that is configured."""
+    for region, other in plan.ordered_pairs():
+        if rule := remote_forward(plan, dns, region.name, other.name):
+            yield region, other, rule

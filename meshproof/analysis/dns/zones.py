@@ -1,0 +1,39 @@
+"""Derive from the plan which DNS zones and names each region shares with the others."""
+
+from __future__ import annotations
+
+import re
+
+from meshproof.analysis.dns.coredns import in_zone
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, Plan
+
+
+def shared_zone(plan: Plan, region: str) -> str:
+    """Return the zone in which other regions look up a region's database."""
+    database = database_of(plan)
+    return f"{database.namespace(region)}.svc.{CLUSTERSET_DOMAIN}" if plan.uses_clusterset else database.zone(region)
+
+
+def headless_name(plan: Plan, region: str) -> str:
+    """Return the name that lists a region's database pods; in a ClusterSet, with all others of that namespace."""
+    return f"{database_of(plan).service}.{shared_zone(plan, region)}"
+
+
+def cluster_domain_of(plan: Plan, zone: str) -> str | None:
+    """Return the longest cluster domain that contains the zone. `cluster.local` counts even behind an alias."""
+    domains = {CLUSTER_DOMAIN, *(region.cluster_domain for region in plan.regions)}
+    return max((domain for domain in domains if in_zone(zone, domain)), key=len, default=None)
+
+
+def domain_owner(plan: Plan, zone: str) -> str | None:
+    """Return the region whose cluster domain contains the zone, unless several regions have that domain."""
+    owners = [region.name for region in plan.regions if region.cluster_domain == cluster_domain_of(plan, zone)]
+    return owners[0] if len(owners) == 1 else None
+
+
+def zone_namespace(plan: Plan, zone: str) -> str:
+    """Return the namespace in NAMESPACE.svc.DOMAIN or NAMESPACE.pod.DOMAIN, or "" for any other zone."""
+    domain = cluster_domain_of(plan, zone)
+    match = re.search(rf"([^.]+)\.(svc|pod)\.{re.escape(domain)}$", zone) if domain else None
+    return match[1] if match else ""

@@ -1,0 +1,183 @@
+"""Reduce facts to named values that are constant while a mesh is unchanged.
+
+Probe pod names and addresses, counters, uptimes and error messages are left out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+
+from meshproof.analysis.drift.model import Category
+from meshproof.model.facts import (
+    Certificate,
+    CloudNetworks,
+    Components,
+    Database,
+    Federation,
+    FibRoute,
+    Forwarding,
+    Inventory,
+    Mtu,
+    Routing,
+    Tls,
+)
+from meshproof.model.plan import Plan
+
+DOWN = "down"
+"""Any failed state. A failing BGP session cycles through Idle, Connect and Active."""
+
+_POD_INTERFACE = re.compile(r"(azv|cali|eni|gke|lxc|veth)[0-9a-f]{6,}")
+
+
+@dataclass(frozen=True)
+class Key:
+    """The identity of a value across runs.
+
+    Attributes:
+        part: the field of the fact family that it comes from, as in `Gap.parts`.
+        node: empty for a cluster-wide value.
+        optional: compared only if both runs have it, because it is sampled or another key reports its absence.
+    """
+
+    category: Category
+    part: str
+    region: str
+    node: str
+    subject: str
+    optional: bool = False
+
+
+Settings = Iterator[tuple[Key, str]]
+"""A key can have several values; their order is irrelevant."""
+
+
+@dataclass(frozen=True)
+class Context:
+    """The plan of one run, and the IPAM blocks that have the same node in both runs."""
+
+    plan: Plan
+    stable_blocks: frozenset[IPv4Network]
+
+    def follows_pods(self, prefix: IPv4Network, *, unicast: bool = True) -> bool:
+        """Return whether a route to the prefix comes and goes with pods or IPAM blocks."""
+        is_host = prefix.prefixlen == prefix.max_prefixlen
+        if (is_host and not unicast) or (not is_host and prefix in self.stable_blocks):
+            return False
+        regions = (region for region in self.plan.regions if is_host or prefix.prefixlen in region.block_sizes)
+        return any(prefix.subnet_of(cidr) for region in regions for cidr in region.pod_cidrs)
+
+
+def inventory_settings(facts: Inventory, _context: Context) -> Settings:
+    """Yield each node's address and readiness."""
+    for node in facts.nodes:
+        state = f"Ready at {node.internal_ip}" if node.ready else DOWN
+        yield Key(Category.NODES, "nodes", node.region, "", f"node {node.name}"), state
+
+
+def routing_settings(facts: Routing, context: Context) -> Settings:
+    """Yield BGP sessions and best paths."""
+    for session in facts.sessions:
+        subject = f"BGP session with {session.peer_address or session.name}"
+        state = f"Established, AS {session.peer_as}" if session.established else DOWN
+        yield Key(Category.SESSIONS, "sessions", session.region, session.node, subject), state
+    for route in facts.routes:
+        if route.best and route.from_bgp and not context.follows_pods(route.prefix):
+            path = f"via {route.next_hop}, AS path {' '.join(map(str, route.as_path)) or 'empty'}"
+            yield Key(Category.ROUTES, "routes", route.region, route.node, f"BGP route to {route.prefix}"), path
+
+
+def forwarding_settings(facts: Forwarding, context: Context) -> Settings:
+    """Yield FIB routes and interface MTUs."""
+    for route in facts.routes:
+        if not context.follows_pods(route.prefix, unicast=route.kind == "unicast"):
+            key = Key(Category.ROUTES, "routes", route.region, route.node, f"route to {route.prefix}")
+            yield from ((key, hop) for hop in list(_next_hops(route, context)) or [route.kind])
+    for link in facts.links:
+        if link.up:  # the CNI sets the MTU before it brings an interface up
+            subject = f"MTU of {'pod interfaces' if _POD_INTERFACE.fullmatch(link.name) else link.name}"
+            yield Key(Category.MTU, "links", link.region, link.node, subject, optional=True), str(link.mtu)
+
+
+def _next_hops(route: FibRoute, context: Context) -> Iterator[str]:
+    endpoints = dict(enumerate(route.tunnel_endpoints))
+    for index, (gateway, device) in enumerate(route.gateways):
+        address = endpoints.get(index) or gateway
+        if context.plan.region(route.region).allocates_per_pod:  # such CNIs attach and detach NICs on demand
+            yield f"via {address}" if address else "connected"
+        elif address is None or any(address in cidr for cidr in context.plan.pod_cidrs):  # allocated by IPAM
+            yield f"dev {device}"
+        else:
+            yield f"via {address} dev {device}"
+
+
+def cloud_settings(facts: CloudNetworks, _context: Context) -> Settings:
+    """Yield VPC routes, peerings and security group rules."""
+    for table in facts.route_tables:
+        for route in table.routes:
+            key = Key(Category.ROUTES, "route_tables", table.region, "", f"{table.name} route to {route.destination}")
+            yield key, f"{route.target.value} {route.via}".strip()
+    for peering in facts.peerings:
+        key = Key(Category.SESSIONS, "peerings", peering.region, "", f"VPC peering {peering.name}")
+        yield key, peering.state if peering.active else DOWN
+    for group in facts.security_groups:
+        key = Key(Category.POLICIES, "security_groups", group.region, "", f"security group {group.name}")
+        for rule in group.rules:
+            fields = {"protocol": rule.protocol, "ports": rule.ports, "ICMP": rule.icmp, "priority": rule.priority}
+            match = " ".join(f"{name} {value}" for name, value in fields.items() if value is not None) or "all"
+            yield from ((key, f"{'allow' if rule.allow else 'deny'} {match} from {cidr}") for cidr in rule.sources)
+
+
+def mtu_settings(facts: Mtu, _context: Context) -> Settings:
+    """Yield the measured PMTU between nodes, and between their pods."""
+    for path in facts.paths:
+        if path.largest is not None:
+            source, target = path.source, path.target
+            subject = f"path MTU to {'' if target.on_host else 'pods on '}{target.region}/{target.node}"
+            yield Key(Category.MTU, "paths", source.region, source.node, subject, optional=True), str(path.largest)
+
+
+def federation_settings(facts: Federation, _context: Context) -> Settings:
+    """Yield the connections to remote clusters, and the certificates of their datastores."""
+    for remote in facts.remotes:
+        key = Key(Category.SESSIONS, "remotes", remote.region, remote.node or "", f"connection to {remote.remote}")
+        yield key, "ready" if remote.connected and remote.ready else DOWN
+    for each in facts.certificates:
+        if each.not_after:
+            key = Key(Category.CERTIFICATES, "certificates", each.region, "", "datastore certificate", optional=True)
+            yield key, f"issuer {each.issuer}, expires {each.not_after}, SANs {' '.join(sorted(each.names))}"
+
+
+def component_settings(facts: Components, _context: Context) -> Settings:
+    """Yield the versions of the CNI's components."""
+    for component in facts.components:
+        if component.version:
+            name, _, node = component.name.partition(" on ")
+            yield Key(Category.VERSIONS, "components", component.region, node, name), component.version
+
+
+def database_settings(facts: Database, _context: Context) -> Settings:
+    """Yield the versions of each region's database nodes."""
+    for node in facts.nodes:
+        if node.version:
+            yield Key(Category.VERSIONS, "nodes", node.region, "", facts.engine, optional=True), node.version
+
+
+def tls_settings(facts: Tls, _context: Context) -> Settings:
+    """Yield the database's CAs, and the certificates in its Secrets and on its ports."""
+    for ca in facts.trusted_cas:
+        yield Key(Category.CERTIFICATES, "trusted_cas", "", "", "database CA"), _describe(ca)
+    for entry in facts.secrets:
+        subject = f"{entry.entry} in Secret {entry.namespace}/{entry.secret}"
+        for certificate in entry.certificates:
+            yield Key(Category.CERTIFICATES, "secrets", entry.region, "", subject), _describe(certificate)
+    for presented in facts.presented:
+        subject = f"certificate on the database's {presented.port.value} port"
+        for leaf in presented.chain[:1]:
+            yield Key(Category.CERTIFICATES, "presented", presented.region, "", subject, optional=True), _describe(leaf)
+
+
+def _describe(certificate: Certificate) -> str:
+    return f"CN={certificate.subject} (SHA-256 {certificate.fingerprint[:16]}, expires {certificate.not_after:%F})"

@@ -1,0 +1,195 @@
+"""Verify that clients in every region can connect to the database, read and write (DB-FORM)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of, planned_members
+from meshproof.analysis.formation.refusals import explain_refusal
+from meshproof.model.facts import Database, Gateway
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_megabytes
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_durations, format_groups, format_values
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Verdict, conclude
+
+OK = 200
+LICENCE_WARNING_DAYS = 30
+
+_NO_ANSWER = "the Service has no Ready endpoint, or traffic to it is blocked"
+_NO_SESSION = "the server answered, but is starting, is draining or has lost quorum"
+
+
+def judge_sql_endpoints(plan: Plan, database: Database) -> Verdict:
+    """DB-FORM-018: verify that every region's SQL endpoint accepts connections."""
+    public = database_of(plan).public_service
+    gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] == public]
+    gateways = gateways or list(database.gateways)  # database.access.addresses may replace the Services
+    violations: list[Finding] = []
+    gaps = gap_findings(database.gaps, "gateways") or database_region_gaps(
+        plan, (gateway.region for gateway in gateways), "a connection to its SQL endpoint"
+    )
+    for gateway in (gateway for gateway in gateways if not gateway.node):
+        subject, expected = f"{gateway.region}: {gateway.endpoint}", "an SQL connection"
+        if refusal := explain_refusal(gateway.detail):
+            gaps.append(Finding(subject, expected, refusal))
+        else:
+            cause = _NO_SESSION if "SQLSTATE" in gateway.detail else _NO_ANSWER
+            violations.append(Finding(subject, expected, gateway.detail or "no response", cause))
+    return conclude(
+        expected=f"{public}:{database_of(plan).sql_port} accepts SQL connections in every region",
+        examined=len(gateways),
+        what="SQL endpoints",
+        measured=format_groups(((gateway.endpoint, gateway.node) for gateway in gateways), "node"),
+        violations=violations,
+        gaps=gaps,
+        warnings=[
+            f"a client in {gateway.region} was served by {gateway.node} in {gateway.node_region}"
+            for gateway in gateways
+            if gateway.node and gateway.node_region not in ("", gateway.region)
+        ],
+    )
+
+
+def judge_reads_and_writes(plan: Plan, database: Database) -> Verdict:
+    """DB-FORM-012: verify that clients in every region can read and write."""
+    violations: list[Finding] = []
+    gaps = gap_findings(database.gaps, "gateways")
+    operations: tuple[tuple[str, Callable[[Gateway], bool | None]], ...] = (
+        ("reads", lambda gateway: gateway.read),
+        ("writes", lambda gateway: gateway.written),
+    )
+    for region in plan.regions:
+        gateways = [gateway for gateway in database.gateways if gateway.region == region.name]
+        detail = next((gateway.detail for gateway in gateways if gateway.detail), "")
+        for operation, outcome in operations:
+            outcomes = {outcome(gateway) for gateway in gateways}
+            subject = f"clients in {region.name}"
+            if True in outcomes:
+                continue
+            if refusal := explain_refusal(detail):
+                gaps.append(Finding(subject, f"successful {operation}", refusal))
+            elif False in outcomes:
+                violations.append(Finding(subject, f"successful {operation}", detail or f"all {operation} failed"))
+            elif not gaps:
+                gaps.append(Finding(subject, f"results of {operation}", detail or "not attempted"))
+    return conclude(
+        expected="clients in every region can read and write",
+        examined=len({gateway.region for gateway in database.gateways}),
+        what="regions",
+        measured=format_groups(
+            ((each.region, each.node) for each in database.gateways if each.written), "wrote on node"
+        ),
+        violations=violations,
+        gaps=gaps,
+        warnings=list(_licence_warnings(database)),
+    )
+
+
+def _licence_warnings(database: Database) -> Iterator[str]:
+    """Warn before throttling. The grace periods are those of the vendor's licensing FAQ."""
+    yield from (f"the cluster announces licence throttling: {notice}" for notice in database.licence_notices)
+    if database.licence_expiry == 0:
+        yield "no licence is set: releases since November 2024 throttle a new cluster after 7 days"
+    elif database.licence_expiry and (days := database.licence_expiry / 86400) < LICENCE_WARNING_DAYS:
+        when = f"expires in {days:.1f} days" if days > 0 else f"expired {-days:.1f} days ago"
+        yield f"the licence {when}: a Trial licence throttles 7 days after expiry, and a Free one after 30"
+
+
+def judge_read_after_write(plan: Plan, database: Database) -> Verdict:
+    """DB-FORM-011: verify read-after-write consistency between all regions."""
+    reads = {(read.written_in, read.read_in): read for read in database.cross_region_reads}
+    violations: list[Finding] = []
+    gaps = gap_findings(database.gaps, "cross_region_reads")
+    for source, target in plan.ordered_pairs():
+        read = reads.get((source.name, target.name))
+        subject = f"written in {source.name}, read in {target.name}"
+        if read and read.seen is False:
+            delay = f" {read.latency * 1000:.0f} ms after the commit" if read.latency is not None else ""
+            cause = "the read is stale, or went to a different database cluster"
+            violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause))
+        elif (read is None and not gaps) or (read and read.seen is None):
+            reason = explain_refusal(read.detail) or read.detail if read and read.detail else "not attempted"
+            gaps.append(Finding(subject, "a completed write and read", reason))
+    return conclude(
+        expected="a row committed in one region is immediately visible in every other",
+        examined=len(reads),
+        what="cross-region reads",
+        measured=format_durations((read.latency for read in reads.values()), "read after"),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def judge_large_rows(plan: Plan, database: Database) -> Verdict:
+    """NET-MTU-010: verify that large rows cross regions intact, with small rows as the control."""
+    reads = {read.written_in: read for read in database.large_rows}
+    controls = {(read.written_in, read.read_in) for read in database.cross_region_reads if read.seen}
+    violations: list[Finding] = []
+    warnings: list[str] = []
+    gaps = gap_findings(database.gaps, "large_rows")
+    for region in plan.regions:
+        read = reads.get(region.name)
+        if read is None:
+            if not gaps:
+                gaps.append(Finding(f"written in {region.name}", "a write of a large row", "not attempted"))
+            continue
+        subject = f"written in {read.written_in}, read in {read.read_in}"
+        error = read.detail or "the row is missing or differs"
+        if refusal := explain_refusal(error):
+            gaps.append(Finding(subject, "an intact large row", refusal))
+        elif not read.seen and (read.written_in, read.read_in) not in controls:
+            gaps.append(Finding(subject, "an intact large row", f"{error}; the small control row also failed"))
+        elif read.repetition and read.seen:
+            warnings.append(f"{subject}: {read.repetition.describe('intact')}")
+        elif read.repetition and read.repetition.control_failure:
+            gaps.append(Finding(subject, "an intact large row", read.repetition.describe(error)))
+        elif not read.seen:
+            violations.append(
+                Finding(
+                    subject,
+                    f"an intact row of {format_megabytes(read.size)}",
+                    read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
+                    "full-size packets are dropped (PMTU black hole), or throughput is too low",
+                    Layer.MTU,
+                )
+            )
+    return conclude(
+        expected="a large row written in one region is read intact in another",
+        examined=len(reads),
+        what="large rows",
+        measured=format_values(f"{read.size} bytes" for read in reads.values()),
+        violations=violations,
+        gaps=gaps,
+        warnings=warnings,
+    )
+
+
+def judge_health(plan: Plan, database: Database) -> Verdict:
+    """DB-FORM-019: verify the liveness and readiness endpoints of every database pod."""
+    probed = {(response.region, response.pod) for response in database.health}
+    gaps = gap_findings(database.gaps, "health")
+    if not gaps:
+        gaps = [
+            Finding(str(member), "a health check result", "not probed")
+            for member in planned_members(plan, database.pods)
+            if (member.region, member.pod) not in probed
+        ]
+    return conclude(
+        expected=f"the health endpoints of every database pod return {OK} over HTTPS",
+        examined=len(database.health),
+        what="health checks",
+        measured=format_groups(((response.path, response.status) for response in database.health), "HTTP"),
+        violations=[
+            Finding(
+                f"{response.region}/{response.pod}",
+                f"{OK} at {response.path}",
+                f"{response.status or 'no response'}{f': {response.detail}' if response.detail else ''}",
+                None if response.status is None else "the node is starting, is draining or has lost quorum",
+            )
+            for response in database.health
+            if response.status != OK
+        ],
+        gaps=gaps,
+    )

@@ -1,0 +1,148 @@
+"""Derive the planned database pods and map the nodes that the database reports to them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+from meshproof.model.facts import POSTGRESQL, Database, DatabaseNode, Workloads
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DatabasePlan, Plan
+from meshproof.model.verdict import Finding
+
+WORKLOADS_DATABASE = "meshproof"
+"""Stands for the temporary database of the outage checks in `database.must_survive`."""
+
+STAND_IN = "PostgreSQL with Patroni and etcd"
+
+
+@dataclass(frozen=True)
+class PlannedMember:
+    """A planned database pod. `name` is its FQDN, such as "cockroachdb-0.cockroachdb.eastus.svc.cluster.local"."""
+
+    region: str
+    pod: str
+    name: str
+
+    def __str__(self) -> str:
+        """Return REGION/POD."""
+        return f"{self.region}/{self.pod}"
+
+
+def database_of(plan: Plan) -> DatabasePlan:
+    """Return the database plan, or the defaults of CockroachDB's published manifests if there is none."""
+    return plan.database or DatabasePlan().in_regions(plan.regions)
+
+
+def has_ordinal(database: DatabasePlan, pod: str) -> bool:
+    """Return whether a pod is named SERVICE-ORDINAL."""
+    stem, _, ordinal = pod.rpartition("-")
+    return stem == database.service and ordinal.isdigit()
+
+
+def region_members(database: DatabasePlan, region: str, listed: Collection[str] = ()) -> tuple[PlannedMember, ...]:
+    """Return the pods to expect in a region: SERVICE-0 and so on, unless the `listed` pods are named otherwise."""
+    pods = [f"{database.service}-{ordinal}" for ordinal in range(database.replicas_in(region))]
+    if not (set(listed) <= set(pods) or set(pods) <= set(listed)):
+        pods = list(listed)
+    return tuple(PlannedMember(region, pod, database.pod_fqdn(region, pod)) for pod in pods)
+
+
+def planned_members(plan: Plan, listed: Collection[tuple[str, str]] = ()) -> tuple[PlannedMember, ...]:
+    """Return the `region_members` of all regions, given (region, name) of the existing pods."""
+    return tuple(
+        member
+        for region in plan.regions
+        for member in region_members(database_of(plan), region.name, [pod for at, pod in listed if at == region.name])
+    )
+
+
+def expected_members(plan: Plan, workloads: Workloads) -> tuple[PlannedMember, ...]:
+    """Return the `planned_members` for the pods in the facts."""
+    return planned_members(plan, [(pod.region, pod.name) for pod in workloads.pods])
+
+
+def describe_replicas(plan: Plan) -> str:
+    """Return "3 per region", or each region's number if they differ."""
+    counts = {region.name: database_of(plan).replicas_in(region.name) for region in plan.regions}
+    if len(set(counts.values())) == 1:
+        return f"{max(counts.values())} per region"
+    return format_list(f"{count} in {region}" for region, count in counts.items())
+
+
+def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
+    """Return the pod whose name the node advertises, if that name is valid in all regions. The pod may not exist."""
+    database, host = database_of(plan), host_of(node.advertised).lower().removesuffix(".")
+    pod = host.partition(".")[0]
+    for region in sorted(plan.regions, key=lambda region: region.name != node.region):
+        if all(host in database.pod_aliases(region.name, pod, client.name) for client in plan.regions):
+            return PlannedMember(region.name, pod, database.pod_fqdn(region.name, pod))
+    return None
+
+
+def is_external_name(plan: Plan, host: str) -> bool:
+    """Return whether a host is a name outside cluster DNS, as opposed to a pod's or Service's name, even misspelt."""
+    database, labels = database_of(plan), host.lower().removesuffix(".").split(".")
+    domains = (CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, *(region.cluster_domain for region in plan.regions))
+    short = labels[-1] in (database.namespace(region.name) for region in plan.regions) or labels[1:-1] == [
+        database.service
+    ]
+    internal = short or "svc" in labels or ".".join(labels).endswith(tuple(f".{domain}" for domain in domains))
+    return len(labels) > 2 and labels[-1].isalpha() and not internal
+
+
+def region_of_node(plan: Plan, node: DatabaseNode) -> str:
+    """Return a node's region by its advertised name, or else by its locality, which may be misconfigured."""
+    member = member_of(plan, node)
+    return member.region if member else node.region
+
+
+def describe_database_node(plan: Plan, node: DatabaseNode) -> str:
+    """Return REGION/POD for a planned node, and the ID and address of any other."""
+    member = member_of(plan, node)
+    return str(member) if member else f"node {node.name} at {node.advertised or 'an unknown address'}"
+
+
+def current_nodes(plan: Plan, database: Database) -> tuple[DatabaseNode, ...]:
+    """Return all nodes except those that were replaced without being decommissioned.
+
+    A dead node counts as replaced if its region (every region, if unknown) has the planned number of live nodes.
+    """
+    live = Counter(region_of_node(plan, node) for node in database.nodes if node.live)
+    complete = {region.name: live[region.name] >= database_of(plan).replicas_in(region.name) for region in plan.regions}
+    return tuple(
+        node
+        for node in database.nodes
+        if node.live is not False or not complete.get(region_of_node(plan, node), all(complete.values()))
+    )
+
+
+def host_of(address: str) -> str:
+    """Return the host of host:port."""
+    return address.rpartition(":")[0] or address
+
+
+def has_primary(database: Database) -> bool:
+    """Return whether the engine uses primary-standby replication."""
+    return database.engine == POSTGRESQL
+
+
+def is_stand_in(database: Database) -> bool:
+    """Return whether the facts come from the lab's stand-in, and are therefore no evidence about CockroachDB."""
+    return database.engine == POSTGRESQL
+
+
+def stand_in_lacks(feature: str) -> str:
+    """Return the not-applicable reason for a feature that the stand-in lacks."""
+    return f"stand-in database: {STAND_IN} has no {feature}"
+
+
+def database_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
+    """Return a gap for each planned region that was not observed. `what` names the missing fact."""
+    known = set(observed)
+    return [
+        Finding(f"database in {region.name}", f"{what} to be observed", "nothing was observed")
+        for region in plan.regions
+        if region.name not in known
+    ]

@@ -1,0 +1,61 @@
+"""Check a history for consistency anomalies, key by key.
+
+The checkers are sound: an anomaly holds whether or not indeterminate operations took effect. Deliberately stale reads
+are exempt from recency checks.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from operator import attrgetter
+from typing import TypeAlias
+
+from meshproof.analysis.history.anomaly import Anomaly
+from meshproof.analysis.history.bank import check_bank
+from meshproof.analysis.history.counter import check_counter
+from meshproof.analysis.history.ledger import check_ledger
+from meshproof.analysis.history.register import check_register
+from meshproof.model.facts.operation import Operation, OperationType
+
+Checker: TypeAlias = Callable[[str, Sequence[Operation], Sequence[Operation]], list[Anomaly]]
+
+_CHECKERS: dict[OperationType, Checker] = {
+    OperationType.APPEND: check_ledger,
+    OperationType.READ_LEDGER: check_ledger,
+    OperationType.TRANSFER: check_bank,
+    OperationType.READ_BANK: check_bank,
+    OperationType.READ: check_register,
+    OperationType.WRITE: check_register,
+    OperationType.COMPARE_AND_SET: check_register,
+    OperationType.INCREMENT: check_counter,
+    OperationType.READ_COUNTER: check_counter,
+}
+
+
+def check_history(operations: Sequence[Operation], finals: Sequence[Operation]) -> tuple[Anomaly, ...]:
+    """Return all anomalies and undecided checks, sorted by time.
+
+    Args:
+        operations: the history of all clients, in any order. It must include every write to its keys.
+        finals: the reads of every key from every region after recovery, with the workload stopped.
+
+    Raises:
+        ValueError: two operations have the same number.
+    """
+    if len({operation.number for part in (operations, finals) for operation in part}) < len(operations) + len(finals):
+        raise ValueError("operations of a history and its final reads must have different numbers")
+    operations_by_key, finals_by_key = _by_key(operations), _by_key(finals)
+    anomalies = [
+        anomaly
+        for checker, key in dict.fromkeys([*operations_by_key, *finals_by_key])
+        for anomaly in checker(key, operations_by_key.get((checker, key), ()), finals_by_key.get((checker, key), ()))
+    ]
+    return tuple(sorted(anomalies, key=attrgetter("times")))
+
+
+def _by_key(operations: Sequence[Operation]) -> dict[tuple[Checker, str], list[Operation]]:
+    groups: defaultdict[tuple[Checker, str], list[Operation]] = defaultdict(list)
+    for operation in operations:
+        groups[_CHECKERS[operation.op_type], operation.key].append(operation)
+    return groups

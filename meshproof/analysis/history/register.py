@@ -1,0 +1,142 @@
+"""Check the compare-and-set register workload for linearizability, and shrink the counterexample."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from operator import attrgetter
+
+from meshproof.analysis.history.anomaly import Anomaly, AnomalyKind, build_anomaly
+from meshproof.analysis.history.linearizable import (
+    RegisterValue,
+    SearchLimitError,
+    first_nonlinearizable,
+    observed_value,
+)
+from meshproof.model.facts.operation import Operation, OperationResult, OperationType
+from meshproof.model.formatting import format_list
+
+_MAX_SHRINK_WINDOW = 60
+"""The largest window that is shrunk one operation at a time."""
+
+
+def check_register(key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> list[Anomaly]:
+    """Return at most one anomaly, the first, in the operations and final reads of one register."""
+    relevant = sorted(filter(_is_relevant, [*operations, *finals]), key=attrgetter("invoked"))
+    try:
+        invalid = first_nonlinearizable(relevant)
+        counterexample = None if invalid is None else _shrink(relevant, invalid)
+    except SearchLimitError:
+        message = f"{key}: search limit reached; too many of the {len(relevant)} operations are concurrent"
+        return [build_anomaly(AnomalyKind.UNDECIDED, relevant, message)]
+    if invalid is None or counterexample is None:
+        return []
+    return [_classify(key, invalid, counterexample, operations, is_final=any(invalid is final for final in finals))]
+
+
+def _is_relevant(operation: Operation) -> bool:
+    if operation.op_type is OperationType.READ:
+        return operation.result is OperationResult.OK and not operation.stale
+    return operation.result is not OperationResult.FAILED
+
+
+def _shrink(operations: Sequence[Operation], invalid: Operation) -> list[Operation]:
+    """Return a small set of operations that is not linearizable, whatever the results of the others.
+
+    Bisect for the latest window that fails from every initial value, then drop operations while it still fails.
+    """
+    truncated = [_relax(operation, operation.completed <= invalid.completed) for operation in operations]
+    history = [operation for operation in truncated if operation and operation.invoked <= invalid.completed]
+    starts = sorted({operation.completed for operation in history if operation.completed < invalid.invoked})
+    smallest, initial_values = history, _UNSET
+    low, high = 0, len(starts) - 1
+    while low <= high:
+        middle = (low + high) // 2
+        window = _since(starts[middle], history)
+        if first_nonlinearizable(window, _initial_values(window)) is None:
+            high = middle - 1
+        else:
+            smallest, initial_values, low = window, _initial_values(window), middle + 1
+    if len(smallest) <= _MAX_SHRINK_WINDOW:
+        for operation in [
+            operation for operation in smallest if operation.result is OperationResult.OK and operation is not invalid
+        ]:
+            candidate = _replaced(smallest, operation, _relax(operation, False))
+            if first_nonlinearizable(candidate, initial_values) is not None:
+                smallest = candidate
+    return [operation for operation in smallest if operation.result is OperationResult.OK]
+
+
+def _since(start: float, operations: Sequence[Operation]) -> list[Operation]:
+    """Return the history after `start`. Operations pending then become optional: they may have applied earlier."""
+    later = [
+        _relax(operation, operation.invoked > start)
+        for operation in operations
+        if operation.completed > start or operation.result is not OperationResult.OK
+    ]
+    return [operation for operation in later if operation]
+
+
+def _relax(operation: Operation, required: bool) -> Operation | None:
+    """Make an operation optional unless it is required: a write becomes indeterminate and a read is dropped."""
+    if required or operation.result is not OperationResult.OK:
+        return operation
+    return None if operation.op_type is OperationType.READ else replace(operation, result=OperationResult.UNKNOWN)
+
+
+def _replaced(operations: Sequence[Operation], old: Operation, new: Operation | None) -> list[Operation]:
+    changed = [new if operation is old else operation for operation in operations]
+    return [operation for operation in changed if operation]
+
+
+_UNSET: tuple[RegisterValue, ...] = (None,)
+
+
+def _initial_values(operations: Sequence[Operation]) -> tuple[RegisterValue, ...]:
+    """Return every value that the operations observe, and one that represents all others."""
+    values = {value for operation in operations for value in observed_value(operation)}
+    unobserved = max((value for value in values if value is not None), default=0) + 1
+    return (*values, unobserved)
+
+
+def _classify(
+    key: str, invalid: Operation, counterexample: Sequence[Operation], history: Sequence[Operation], is_final: bool
+) -> Anomaly:
+    (value,) = observed_value(invalid)
+    others = [operation for operation in counterexample if operation.number != invalid.number]
+    before = f", after {format_list([_describe(other) for other in others], limit=4)}" if others else ""
+    prefix = f"{key}: {_describe(invalid)}{before}"
+    writers = [
+        operation
+        for operation in history
+        if operation.value and operation.value[-1] == value and operation.invoked <= invalid.completed
+    ]
+    if value is not None and not any(writer.result is not OperationResult.FAILED for writer in writers):
+        if writers:
+            message = f"{prefix}, but the write of {value} failed (operation {writers[0].number})"
+            return build_anomaly(AnomalyKind.ABORTED_READ, [*writers, invalid], message)
+        return build_anomaly(AnomalyKind.UNEXPECTED_VALUE, [invalid], f"{prefix}, a value that no client had written")
+    if invalid.op_type is OperationType.COMPARE_AND_SET:
+        return build_anomaly(
+            AnomalyKind.LOST_UPDATE, counterexample, f"{prefix}: compare-and-set succeeded on an overwritten value"
+        )
+    if any(other.completed < invalid.invoked for other in others):
+        kind = AnomalyKind.LOST_WRITE if is_final else AnomalyKind.STALE_READ
+        message = "an acknowledged write is lost" if is_final else "the read missed an earlier write"
+        return build_anomaly(kind, counterexample, f"{prefix}: {message}")
+    return build_anomaly(
+        AnomalyKind.NOT_LINEARIZABLE, counterexample, f"{prefix}: these operations have no linearization"
+    )
+
+
+_FORMATTERS: dict[OperationType, Callable[[Operation], str]] = {
+    OperationType.READ: lambda read: f"read {read.output[0] if read.output else 'nothing'}",
+    OperationType.WRITE: lambda write: f"wrote {write.value[0]}",
+    OperationType.COMPARE_AND_SET: lambda swap: f"changed {swap.value[0]} to {swap.value[1]}",
+}
+
+
+def _describe(operation: Operation) -> str:
+    action = _FORMATTERS[operation.op_type](operation)
+    interval = f"{operation.invoked:.3f}-{operation.completed:.3f} s"
+    return f"operation {operation.number} in {operation.region} {action} ({interval})"

@@ -1,0 +1,305 @@
+"""Index the endpoints, network sets and ordered Calico policies of one cluster, and match rules against flows.
+
+A policy selects local endpoints only. Rule selectors also match network sets and, with federation, remote endpoints. A
+packet matches a selector if its IP belongs to a matching resource.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum
+from functools import cached_property
+from math import inf
+from typing import TypeAlias
+
+from meshproof.analysis.policy.calico.conversion import convert_cluster_policy, convert_network_policy
+from meshproof.analysis.policy.calico.rules import (
+    DEFAULT_TIER,
+    CalicoPolicy,
+    CalicoRule,
+    EntityRule,
+    parse_calico_policy,
+    protocol_bit,
+)
+from meshproof.analysis.policy.kubernetes.support import CALICO_TIERS
+from meshproof.analysis.policy.model import (
+    TIERED_KINDS,
+    Direction,
+    Endpoint,
+    Flow,
+    HostEndpoint,
+    NetworkSet,
+    Policy,
+    PolicyKind,
+    Protocol,
+    Service,
+    World,
+)
+from meshproof.analysis.policy.selectors.endpoint_labels import is_selectable, network_set_labels, pod_labels
+from meshproof.analysis.policy.selectors.label_index import LabelIndex, bit_positions, to_bitset
+from meshproof.analysis.policy.sets.cidrs import address_number, dual_stack_set
+from meshproof.model.cidr import IpAddress
+
+Selectable: TypeAlias = Endpoint | HostEndpoint | NetworkSet
+
+_CALICO_KINDS = {PolicyKind.GLOBAL_NETWORK_POLICY, PolicyKind.NETWORK_POLICY, PolicyKind.STAGED_GLOBAL_NETWORK_POLICY}
+DEFAULT_TIER_ORDER = 1_000_000.0
+
+TIER_ORDERS = {"Admin": 1_000.0, "Baseline": 10_000_000.0}
+_BUILT_IN_TIERS = {
+    DEFAULT_TIER: (DEFAULT_TIER_ORDER, True),
+    **{name: (TIER_ORDERS[tier], False) for (_, tier), name in CALICO_TIERS.items()},
+}
+"""(order, default action is Deny) by tier name."""
+
+
+class EnforcementStage(Enum):
+    """A point in the packet path where policy is enforced. All but NORMAL apply to host endpoints only."""
+
+    NORMAL = "normal"
+    FORWARDED = "forwarded"
+    UNTRACKED = "untracked"
+    PRE_DNAT = "pre-dnat"
+
+
+@dataclass(frozen=True)
+class TierPolicies:
+    """A tier and its policies in evaluation order.
+
+    Attributes:
+        default_deny: the tier's default action is Deny.
+    """
+
+    name: str
+    default_deny: bool
+    policies: tuple[CalicoPolicy, ...]
+
+
+class ClusterView:
+    """The policies of one cluster and the resources that they can select.
+
+    Sets of resources are bitsets over positions in `resources`.
+
+    Attributes:
+        resources: every endpoint and network set that a rule selector can match.
+        has_pods: a pod inventory is available. False for manifests alone.
+        remote_pods: the pods of other clusters, federated or not.
+        tiers: the non-empty tiers in evaluation order.
+        invalid_policies: policies that the API server would reject, each with its error message.
+    """
+
+    def __init__(self, world: World, cluster: str) -> None:
+        self.cluster = cluster
+        self._world = world
+        federated = world.options.federation
+        pods = [each for each in world.endpoints if is_selectable(each) and (federated or each.cluster == cluster)]
+        self.remote_pods = tuple(each for each in world.endpoints if is_selectable(each) and each.cluster != cluster)
+        hosts = [each for each in world.host_endpoints if federated or each.cluster == cluster]
+        sets = [each for each in world.network_sets if each.cluster == cluster]
+        self.resources: tuple[Selectable, ...] = (*pods, *hosts, *sets)
+        self.has_pods = bool(pods)
+        self.index = LabelIndex(
+            [
+                *(pod_labels(each, world) for each in pods),
+                *(each.labels for each in hosts),
+                *(network_set_labels(each, world) for each in sets),
+            ]
+        )
+        self._positions = {_key(each): position for position, each in enumerate(self.resources)}
+        first_set = len(pods) + len(hosts)
+        self._local = to_bitset(
+            position for position, each in enumerate(self.resources[:first_set]) if each.cluster == cluster
+        )
+        self._by_address: defaultdict[IpAddress, list[int]] = defaultdict(list)
+        for position, each in enumerate(self.resources[:first_set]):
+            if not isinstance(each, NetworkSet):
+                for address in each.addresses:
+                    self._by_address[address].append(position)
+        self._sets = [(dual_stack_set(each.nets), position) for position, each in enumerate(sets, first_set)]
+        self._address_cache: dict[IpAddress, int] = {}
+        self._services: Mapping[tuple[str, str], Service] = {
+            (each.namespace, each.name): each for each in world.services if each.cluster == cluster
+        }
+        self.invalid_policies: list[tuple[Policy, str]] = []
+        self.tiers = _sort_tiers(world, cluster, list(self._parse(world.policies)))
+        self._policy_cache: dict[
+            tuple[int, Direction, EnforcementStage], list[tuple[TierPolicies, list[CalicoPolicy]]]
+        ] = {}
+
+    def _parse(self, policies: Iterable[Policy]) -> Iterator[CalicoPolicy]:
+        for policy in policies:
+            if policy.cluster == self.cluster:
+                try:
+                    if policy.kind in _CALICO_KINDS:
+                        yield parse_calico_policy(policy)
+                    elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
+                        yield convert_network_policy(policy)
+                    elif policy.kind in TIERED_KINDS:
+                        yield convert_cluster_policy(policy)
+                except (ValueError, KeyError, TypeError, AttributeError) as error:  # the document is not validated
+                    reason = f"required field {error} is missing" if isinstance(error, KeyError) else str(error)
+                    self.invalid_policies.append((policy, reason))
+
+    @cached_property
+    def remote_index(self) -> LabelIndex:
+        """The label index of `remote_pods`."""
+        return LabelIndex([pod_labels(each, self._world) for each in self.remote_pods])
+
+    def position_of(self, endpoint: Selectable) -> int | None:
+        """Return the position of an endpoint in `resources`, or None if it is not selectable."""
+        return self._positions.get(_key(endpoint))
+
+    def selected(self, policy: CalicoPolicy) -> int:
+        """Return the bitset of endpoints that a policy selects."""
+        return self.index.select(policy.selector) & self._local
+
+    def resources_at(self, address: IpAddress) -> int:
+        """Return the bitset of endpoints and network sets that contain an IP."""
+        if address not in self._address_cache:
+            sets = (position for nets, position in self._sets if address_number(address) in nets)
+            self._address_cache[address] = to_bitset((*self._by_address.get(address, ()), *sets))
+        return self._address_cache[address]
+
+    def resolve_named_port(self, name: str, members: int) -> Iterator[tuple[Protocol, int]]:
+        """Yield the (protocol, port) of a named port on each member that defines it."""
+        for position in bit_positions(members & self._by_port_name.get(name, 0)):
+            each = self.resources[position]
+            if not isinstance(each, NetworkSet):
+                yield from ((protocol, port) for port_name, protocol, port in each.ports if port_name == name)
+
+    @cached_property
+    def _by_port_name(self) -> Mapping[str, int]:
+        positions: defaultdict[str, list[int]] = defaultdict(list)
+        for position, each in enumerate(self.resources):
+            if not isinstance(each, NetworkSet):
+                for name in dict.fromkeys(name for name, _, _ in each.ports):
+                    positions[name].append(position)
+        return {name: to_bitset(each) for name, each in positions.items()}
+
+    def service(self, name: tuple[str, str]) -> Service | None:
+        """Look up a Service by (namespace, name)."""
+        return self._services.get(name)
+
+    def applicable_policies(
+        self, member: int, direction: Direction, stage: EnforcementStage
+    ) -> list[tuple[TierPolicies, list[CalicoPolicy]]]:
+        """Return the policies that apply to an endpoint, grouped by tier, in evaluation order."""
+        key = member, direction, stage
+        if key not in self._policy_cache:
+            policies = [each for each in self._policies_by_endpoint.get(member, ()) if direction in each.types]
+            enforced = [each for each in policies if _applies_at(each, stage)]
+            self._policy_cache[key] = [
+                (tier, in_tier)
+                for tier in self.tiers
+                if (in_tier := [each for each in enforced if each.tier == tier.name])
+            ]
+        return self._policy_cache[key]
+
+    @cached_property
+    def _policies_by_endpoint(self) -> Mapping[int, list[CalicoPolicy]]:
+        """The ordered policies of each endpoint, without staged policies, which are not enforced."""
+        policies: defaultdict[int, list[CalicoPolicy]] = defaultdict(list)
+        for tier in self.tiers:
+            for policy in tier.policies:
+                if not policy.is_staged:
+                    for position in bit_positions(self.selected(policy)):
+                        policies[position].append(policy)
+        return policies
+
+    def matches(self, rule: CalicoRule, flow: Flow) -> bool:
+        """Return whether a rule matches the first packet of a connection."""
+        if not rule.protocols & protocol_bit(flow.protocol) or flow.family not in rule.families or rule.ignored:
+            return False
+        if rule.icmp is not None and flow.icmp_type * 256 + flow.icmp_code not in rule.icmp:
+            return False
+        return self._entity_matches(
+            rule.source, flow.address_of(flow.source), flow.source_port, flow, by_port=False
+        ) and self._entity_matches(rule.destination, flow.address_of(flow.target), flow.port, flow, by_port=True)
+
+    def _entity_matches(self, entity: EntityRule, address: IpAddress, port: int, flow: Flow, *, by_port: bool) -> bool:
+        peer = entity.selector
+        members = self.resources_at(address)
+        if address_number(address) not in (entity.nets_v6 if flow.family == 6 else entity.nets) or entity.domains:
+            return False
+        if peer.included is not None:
+            members &= self.index.select(peer.included)
+            if not members:
+                return False
+        if peer.excluded is not None and members & self.index.select(peer.excluded):
+            return False
+        if entity.service is not None and not self._matches_service(entity.service, address, flow, by_port=by_port):
+            return False
+        if entity.ports is None and not entity.not_ports:
+            return True
+        if flow.protocol in (Protocol.ICMP, Protocol.ICMPV6):
+            return False
+        if port in entity.not_ports.numbers or self._matches_named_port(
+            entity.not_ports.names, members, flow.protocol, port
+        ):
+            return False
+        if entity.ports is None or port in entity.ports.numbers:
+            return True
+        return self._matches_named_port(entity.ports.names, members, flow.protocol, port)
+
+    def _matches_named_port(self, names: Iterable[str], members: int, protocol: Protocol, port: int) -> bool:
+        return any((protocol, port) in self.resolve_named_port(name, members) for name in names)
+
+    def _matches_service(self, name: tuple[str, str], address: IpAddress, flow: Flow, *, by_port: bool) -> bool:
+        service = self.service(name)
+        return service is not None and any(
+            backend == address and (not by_port or (protocol, port) == (flow.protocol, flow.port))
+            for backend, protocol, port in service.backends
+        )
+
+
+def _key(resource: Selectable) -> tuple[type[Selectable], str, str, str]:
+    return (
+        type(resource),
+        resource.cluster,
+        "" if isinstance(resource, HostEndpoint) else resource.namespace,
+        resource.name,
+    )
+
+
+def _applies_at(policy: CalicoPolicy, stage: EnforcementStage) -> bool:
+    match stage:
+        case EnforcementStage.NORMAL:
+            return policy.is_normal
+        case EnforcementStage.FORWARDED:
+            return policy.is_normal and policy.apply_on_forward
+        case EnforcementStage.UNTRACKED:
+            return policy.untracked
+        case EnforcementStage.PRE_DNAT:
+            return policy.pre_dnat
+
+
+def get_tier_settings(world: World, cluster: str, tier: str) -> tuple[float, bool]:
+    """Return (order, default action is Deny). An undefined tier is assumed to precede `default`."""
+    return _tier_settings(world, cluster).get(tier, (0.0, True))
+
+
+def _tier_settings(world: World, cluster: str) -> dict[str, tuple[float, bool]]:
+    return _BUILT_IN_TIERS | {
+        each.name: (inf if each.order is None else each.order, each.default_action != "Pass")
+        for each in world.tiers
+        if each.cluster == cluster
+    }
+
+
+def _sort_tiers(world: World, cluster: str, policies: list[CalicoPolicy]) -> tuple[TierPolicies, ...]:
+    """Sort tiers by order and name. An undefined tier comes last and denies by default."""
+    settings = _tier_settings(world, cluster)
+    by_tier: defaultdict[str, list[CalicoPolicy]] = defaultdict(list)
+    for policy in policies:
+        by_tier[policy.tier].append(policy)
+    names = sorted(by_tier, key=lambda name: (name not in settings, settings.get(name, (inf, True))[0], name))
+    return tuple(
+        TierPolicies(
+            name,
+            settings.get(name, (inf, True))[1],
+            tuple(sorted(by_tier[name], key=lambda policy: policy.sort_key)),
+        )
+        for name in names
+    )

@@ -1,0 +1,179 @@
+"""Evaluate a flow against Calico's ordered tiers, policies and rules; the first match wins.
+
+A pod that no policy selects is allowed by its namespace profile. Traffic from a node to its local pods bypasses policy;
+traffic from a pod to its node is subject to `defaultEndpointToHostAction`.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+
+from meshproof.analysis.policy.calico.cluster_view import ClusterView, EnforcementStage
+from meshproof.analysis.policy.calico.rules import CalicoAction, CalicoPolicy, CalicoRule
+from meshproof.analysis.policy.identity import same_node
+from meshproof.analysis.policy.model import (
+    Direction,
+    DirectionDecision,
+    Endpoint,
+    EndpointKind,
+    Flow,
+    HostEndpoint,
+    Protocol,
+    World,
+)
+
+NOT_ENFORCED = DirectionDecision(True, "not-policed")
+_NODE_TO_LOCAL_POD = DirectionDecision(True, "node-to-local-pod")
+_ENCAPSULATED = DirectionDecision(False, "encapsulated-by-pod")
+
+VXLAN_PORT = 4789
+_ALLOW_PROFILE = "projectcalico-default-allow"
+
+_TCP, _UDP = Protocol.TCP, Protocol.UDP
+_CLUSTER_SERVICES = [(_TCP, port) for port in (179, 2379, 2380, 5473, 6443, 6666, 6667)]
+FAILSAFE = {
+    Direction.INGRESS: {(_TCP, 22), (_UDP, 68), *_CLUSTER_SERVICES},
+    Direction.EGRESS: {(_UDP, 53), (_UDP, 67), *_CLUSTER_SERVICES},
+}
+"""Felix's default failsafe ports, which host endpoint policy cannot block."""
+
+SPECIAL_PORTS = frozenset({VXLAN_PORT, *(port for ports in FAILSAFE.values() for _, port in ports)})
+"""Ports that Calico treats specially even if no policy refers to them."""
+
+
+class CalicoEngine:
+    """Evaluates flows under Calico. Each cluster is indexed on first use."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self._views: dict[str, ClusterView] = {}
+
+    @cached_property
+    def _host_endpoints(self) -> Mapping[tuple[str, str], Sequence[HostEndpoint]]:
+        """Host endpoints by (cluster, node)."""
+        by_node: defaultdict[tuple[str, str], list[HostEndpoint]] = defaultdict(list)
+        for each in self.world.host_endpoints:
+            by_node[each.cluster, each.node].append(each)
+        return by_node
+
+    def view(self, cluster: str) -> ClusterView:
+        """Return the index of a cluster."""
+        if cluster not in self._views:
+            self._views[cluster] = ClusterView(self.world, cluster)
+        return self._views[cluster]
+
+    def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
+        """Evaluate egress at the source or ingress at the target.
+
+        Raises:
+            ValueError: that pod is not in `World.endpoints`.
+        """
+        if flow.target.kind is EndpointKind.POD and _is_host_network(flow.source) and _share_node(flow):
+            return _NODE_TO_LOCAL_POD
+        subject = flow.source if direction is Direction.EGRESS else flow.target
+        if subject.kind is EndpointKind.POD:
+            return self._evaluate_pod(subject, flow, direction)
+        if not _is_host_network(subject) or (_share_node(flow) and _is_host_network(flow.source)):
+            return NOT_ENFORCED
+        if _share_node(flow):
+            action = self.world.options_of(subject.cluster).default_endpoint_to_host_action
+            return DirectionDecision(action != "Drop", f"endpoint-to-host/{action}")
+        host = self._host_endpoint(subject)
+        return self._evaluate_host(host, flow, direction) if host else NOT_ENFORCED
+
+    def _evaluate_pod(self, pod: Endpoint, flow: Flow, direction: Direction) -> DirectionDecision:
+        """Evaluate workload policy and, for traffic between nodes, the host endpoint's forward policy."""
+        if direction is Direction.EGRESS and (flow.protocol, flow.port) == (_UDP, VXLAN_PORT):
+            return _ENCAPSULATED
+        view = self.view(pod.cluster)
+        position = view.position_of(pod)
+        if position is None:
+            raise ValueError(f"unknown endpoint {pod.name}")
+        host = None if _share_node(flow) else self._host_endpoint(pod)
+        forwarded = self._evaluate_forwarded(host, flow, direction) if host else None
+        if direction is Direction.INGRESS and forwarded and not forwarded.allowed:
+            return forwarded
+        workload = self._evaluate_tiers(view, position, flow, direction, EnforcementStage.NORMAL)
+        workload = workload or DirectionDecision(True, f"profile/kns.{pod.namespace}")
+        return forwarded if workload.allowed and forwarded and not forwarded.allowed else workload
+
+    def _evaluate_host(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision:
+        """Evaluate traffic that originates or terminates on the node."""
+        if (flow.protocol, flow.port) in FAILSAFE[direction]:
+            return DirectionDecision(True, "failsafe")
+        decision = self._evaluate_pre_routing(host, flow, direction) or self._evaluate_host_tiers(
+            host, flow, direction, EnforcementStage.NORMAL
+        )
+        if decision:
+            return decision
+        if _ALLOW_PROFILE in host.profiles:
+            return DirectionDecision(True, f"profile/{_ALLOW_PROFILE}")
+        return DirectionDecision(False, "profile/none")
+
+    def _evaluate_forwarded(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
+        """Evaluate forwarded traffic; None if no `applyOnForward` policy decides it."""
+        return self._evaluate_pre_routing(host, flow, direction) or self._evaluate_host_tiers(
+            host, flow, direction, EnforcementStage.FORWARDED
+        )
+
+    def _evaluate_pre_routing(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
+        """Evaluate untracked policy, then pre-DNAT policy (ingress only)."""
+        decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.UNTRACKED)
+        if decision is None and direction is Direction.INGRESS:
+            decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.PRE_DNAT)
+        return decision
+
+    def _evaluate_host_tiers(
+        self, host: HostEndpoint, flow: Flow, direction: Direction, stage: EnforcementStage
+    ) -> DirectionDecision | None:
+        view = self.view(host.cluster)
+        position = view.position_of(host)
+        return None if position is None else self._evaluate_tiers(view, position, flow, direction, stage)
+
+    def _evaluate_tiers(
+        self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
+    ) -> DirectionDecision | None:
+        """Return the first Allow or Deny decision, or None if the flow passes all tiers without a tie."""
+        tie = ""
+        for tier, policies in view.applicable_policies(member, direction, stage):
+            first = next(_first_matches(view, policies, flow, direction), None)
+            if first is None:
+                if tier.default_deny and stage in (EnforcementStage.NORMAL, EnforcementStage.FORWARDED):
+                    return DirectionDecision(False, f"tier/{tier.name}/end", unresolved=tie)
+                continue
+            policy, rule = first
+            tied = (each for each in policies if each.precedence == policy.precedence and each is not policy)
+            rivals = (each for _, each in _first_matches(view, tied, flow, direction) if each.action is not rule.action)
+            tie = next((f"{each.name}, with the same order as {rule.name}" for each in rivals), tie)
+            if rule.action is not CalicoAction.PASS:
+                allowed = rule.action is CalicoAction.ALLOW
+                return DirectionDecision(allowed, rule.name, layer_7=allowed and rule.layer_7, unresolved=tie)
+        if tie and isinstance(pod := view.resources[member], Endpoint):
+            return DirectionDecision(True, f"profile/kns.{pod.namespace}", unresolved=tie)
+        return None
+
+    def _host_endpoint(self, endpoint: Endpoint) -> HostEndpoint | None:
+        """Return the host endpoint that carries the traffic of a node or of one of its pods."""
+        hosts = self._host_endpoints.get((endpoint.cluster, endpoint.node), ())
+        return next((each for each in hosts if endpoint.address in each.addresses), hosts[0] if hosts else None)
+
+
+def _first_matches(
+    view: ClusterView, policies: Iterable[CalicoPolicy], flow: Flow, direction: Direction
+) -> Iterator[tuple[CalicoPolicy, CalicoRule]]:
+    """Yield each policy that matches a flow, with its first matching rule other than Log."""
+    for policy in policies:
+        for rule in policy.rules[direction]:
+            if rule.action is not CalicoAction.LOG and view.matches(rule, flow):
+                yield policy, rule
+                break
+
+
+def _is_host_network(endpoint: Endpoint) -> bool:
+    return endpoint.kind in (EndpointKind.NODE, EndpointKind.HOST_POD)
+
+
+def _share_node(flow: Flow) -> bool:
+    return same_node(flow.source, flow.target)

@@ -1,0 +1,272 @@
+"""Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects into additive rules.
+
+Cilium implicitly scopes a selector to the policy's namespace (any namespace if clusterwide) and, by default, to the
+local cluster, unless it uses reserved labels. An empty rule matches nothing, and so does an empty list of peers other
+than FQDNs, Services and groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from meshproof.analysis.policy.additive import (
+    PORT_PROTOCOLS,
+    AdditiveRule,
+    IpBlock,
+    ParsedSpec,
+    PortMatch,
+    RulePeers,
+    parse_port,
+)
+from meshproof.analysis.policy.identity import (
+    API_SERVER,
+    CLUSTER,
+    ENTITIES,
+    HOST,
+    NAMESPACE,
+    NAMESPACE_LABELS,
+    REMOTE_NODE,
+    RESERVED,
+    SPECIAL_ENTITIES,
+    WORLD,
+    build_pod_selector,
+)
+from meshproof.analysis.policy.model import Direction, Policy, PolicyKind, Protocol, Service, World
+from meshproof.analysis.policy.selectors.label_selector import (
+    LabelRequirement,
+    Selector,
+    equals,
+    exists,
+    matches,
+    parse_label_selector,
+)
+from meshproof.analysis.policy.sets.cidrs import parse_cidr
+
+_PEER_PREFIXES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
+_UNRESOLVED = ("Nodes", "Groups", "FQDNs")
+_ABSENT_IF_EMPTY = ("FQDNs", "Services", "Groups")
+"""Cilium does not tell these empty lists from missing ones, so the rule's ports are open to every peer."""
+
+_ICMP_TYPES = {
+    "EchoReply": 0,
+    "DestinationUnreachable": 3,
+    "Redirect": 5,
+    "Echo": 8,
+    "EchoRequest": 8,
+    "RouterAdvertisement": 9,
+    "RouterSelection": 10,
+    "TimeExceeded": 11,
+    "ParameterProblem": 12,
+    "Timestamp": 13,
+    "TimestampReply": 14,
+    "Photuris": 40,
+    "ExtendedEchoRequest": 42,
+    "ExtendedEchoReply": 43,
+}
+_ICMPV6_TYPES = {
+    name: number
+    for first, names in {
+        1: "DestinationUnreachable PacketTooBig TimeExceeded ParameterProblem",
+        128: "EchoRequest EchoReply MulticastListenerQuery MulticastListenerReport MulticastListenerDone",
+        133: "RouterSolicitation RouterAdvertisement NeighborSolicitation NeighborAdvertisement RedirectMessage",
+        138: "RouterRenumbering ICMPNodeInformationQuery ICMPNodeInformationResponse",
+        141: "InverseNeighborDiscoverySolicitation InverseNeighborDiscoveryAdvertisement",
+        144: "HomeAgentAddressDiscoveryRequest HomeAgentAddressDiscoveryReply",
+        146: "MobilePrefixSolicitation MobilePrefixAdvertisement",
+        157: "DuplicateAddressRequestCodeSuffix DuplicateAddressConfirmationCodeSuffix",
+        160: "ExtendedEchoRequest ExtendedEchoReply",
+    }.items()
+    for number, name in enumerate(names.split(), first)
+}
+_LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
+
+
+def parse_cilium_specs(policy: Policy, cluster: str, world: World) -> Iterator[ParsedSpec]:
+    """Parse each spec of a policy, except host policies. `cluster` is the Cluster Mesh name of its cluster."""
+    for number, spec in enumerate(policy.specs):
+        if spec.get("nodeSelector") is None:
+            prefix = f"{policy.path}/specs/{number}" if number else policy.path
+            yield _SpecParser(policy, cluster, world).parse(spec, prefix)
+
+
+class _SpecParser:
+    def __init__(self, policy: Policy, cluster: str, world: World) -> None:
+        self._namespace = policy.namespace if policy.kind is PolicyKind.CILIUM_NETWORK_POLICY else ""
+        self._policy, self._local, self._world = policy, equals(CLUSTER, cluster), world
+        settings = world.options_of(policy.cluster).settings
+        without_sctp = settings and settings.get("enable-sctp") != "true"  # the datapath then drops all SCTP
+        self._any_protocol = (Protocol.TCP, Protocol.UDP) if without_sctp else PORT_PROTOCOLS
+
+    def parse(self, spec: Mapping[str, Any], prefix: str) -> ParsedSpec:
+        default_deny = spec.get("enableDefaultDeny") or {}
+        sections = [
+            (direction, deny, spec.get(direction.value + ("Deny" if deny else "")) or ())
+            for direction in Direction
+            for deny in (False, True)
+        ]
+        return ParsedSpec(
+            policy=self._policy,
+            path=prefix,
+            subject=(self._local, *self._subject(spec)),
+            rules=tuple(
+                self._rule(rule or {}, direction, deny, f"{prefix}/{direction.value}{'Deny' if deny else ''}/{number}")
+                for direction, deny, rules in sections
+                for number, rule in enumerate(rules)
+            ),
+            isolates=frozenset(
+                direction
+                for direction, _, rules in sections
+                if rules and default_deny.get(direction.value) is not False
+            ),
+        )
+
+    def _subject(self, spec: Mapping[str, Any]) -> Selector:
+        if spec.get("endpointSelector") is None:
+            return (equals(NAMESPACE),)  # Cilium rejects such a policy, so it selects nothing.
+        selector = _strip_sources(parse_label_selector(spec["endpointSelector"]))
+        if self._namespace:
+            return (equals(NAMESPACE, self._namespace), *(each for each in selector if each.key != NAMESPACE))
+        return (exists(NAMESPACE), *selector)
+
+    def _rule(self, rule: Mapping[str, Any], direction: Direction, deny: bool, path: str) -> AdditiveRule:
+        peers, empty_reason = self._peers(rule, _PEER_PREFIXES[direction])
+        ports = _ports(rule, self._any_protocol)
+        if peers is None and ports is None:
+            peers, empty_reason = RulePeers(), "empty-rule"
+        return AdditiveRule(
+            path, direction, deny, peers, ports, layer_7=not deny and _is_layer_7(rule), empty_reason=empty_reason
+        )
+
+    def _peers(self, rule: Mapping[str, Any], prefix: str) -> tuple[RulePeers | None, str]:
+        """Return (peers, dead rule reason); the reason is "" unless the peers are syntactically empty."""
+        fields = {
+            key.removeprefix(prefix): rule[key]
+            for key in rule
+            if key.startswith(prefix) and key not in ("toPorts", "fromRequires", "toRequires") and rule[key] is not None
+        }
+        fields = {name: peers for name, peers in fields.items() if peers or name not in _ABSENT_IF_EMPTY}
+        if not fields:
+            return None, ""
+        endpoints = [self._peer(each) for each in fields.get("Endpoints", ())]
+        entities = [selector for each in fields.get("Entities", ()) for selector in self._entity(each)]
+        services = [each for item in fields.get("Services", ()) for each in self._services(item)]
+        blocks = [IpBlock(parse_cidr(each)) for each in fields.get("CIDR", ())]
+        sets = [(each, self._resolve_cidrs(each)) for each in fields.get("CIDRSet", ())]
+        blocks += [
+            IpBlock(parse_cidr(each), tuple(map(parse_cidr, item.get("except") or ())))
+            for item, cidrs in sets
+            for each in cidrs or ()
+        ]
+        blocks += [
+            IpBlock(parse_cidr(f"{address}/32"))
+            for service in services
+            if service.selector is None
+            for address, *_ in service.backends
+        ]
+        unresolved = [f"{prefix}{name}" for name in _UNRESOLVED if fields.get(name)]
+        unresolved += [f"{prefix}CIDRSet"] if any(cidrs is None for _, cidrs in sets) else []
+        unresolved += [f"{prefix}Services"] if fields.get("Services") and not self._world.services else []
+        peers = RulePeers(
+            selectors=(
+                *endpoints,
+                *entities,
+                *(self._backends(service) for service in services if service.selector is not None),
+            ),
+            blocks=tuple(blocks),
+            unresolved=", ".join(unresolved),
+            domains=tuple(name for each in fields.get("FQDNs", ()) for name in each.values()),
+        )
+        if not any(fields.values()):
+            return peers, "empty-peer-list"
+        return peers, "entity-none" if fields.get("Entities") == ["none"] and len(fields) == 1 else ""
+
+    def _peer(self, document: Mapping[str, Any]) -> Selector:
+        selector = _strip_sources(parse_label_selector(document))
+        keys = {requirement.key for requirement in selector}
+        if any(key.startswith(RESERVED) for key in keys):
+            return selector
+        has_namespace = NAMESPACE in keys
+        has_namespace_labels = any(key.startswith(NAMESPACE_LABELS) for key in keys)
+        implicit: list[LabelRequirement] = []
+        if not has_namespace and not (self._namespace and has_namespace_labels):
+            implicit.append(equals(NAMESPACE, self._namespace) if self._namespace else exists(NAMESPACE))
+        if CLUSTER not in keys and self._world.options_of(self._policy.cluster).default_local_cluster:
+            implicit.append(self._local)
+        return (*implicit, *selector)
+
+    def _entity(self, name: str) -> tuple[Selector, ...]:
+        if name not in ENTITIES:
+            raise ValueError(f"unknown entity {name!r}")
+        if name == "none":
+            return ()
+        if name == "all":
+            return ((),)
+        if name in ("cluster", "cluster-mesh"):
+            reserved = (HOST, REMOTE_NODE, API_SERVER, *(RESERVED + each for each in SPECIAL_ENTITIES))
+            return ((self._local if name == "cluster" else exists(CLUSTER),), *((exists(each),) for each in reserved))
+        return ((exists(WORLD if name == "world" else RESERVED + name),),)
+
+    def _resolve_cidrs(self, item: Mapping[str, Any]) -> tuple[str, ...] | None:
+        """Resolve a CIDRSet entry to CIDRs; None if it refers to no known CiliumCIDRGroup."""
+        if item.get("cidr") is not None:
+            return (item["cidr"],)
+        selector = parse_label_selector(item.get("cidrGroupSelector"))
+        groups = [
+            group.cidrs
+            for group in self._world.cidr_groups
+            if group.cluster == self._policy.cluster
+            and (group.name == item["cidrGroupRef"] if item.get("cidrGroupRef") else matches(selector, group.labels))
+        ]
+        return tuple(each for cidrs in groups for each in cidrs) if groups else None
+
+    def _services(self, item: Mapping[str, Any]) -> Iterator[Service]:
+        by_name, by_selector = item.get("k8sService") or {}, item.get("k8sServiceSelector")
+        namespace = (by_name or by_selector or {}).get("namespace") or self._policy.namespace
+        selector = parse_label_selector((by_selector or {}).get("selector"))
+        for service in self._world.services:
+            if service.cluster != self._policy.cluster or (namespace and service.namespace != namespace):
+                continue
+            selected = service.name == by_name.get("serviceName") if by_name else matches(selector, service.labels)
+            if selected:
+                yield service
+
+    def _backends(self, service: Service) -> Selector:
+        return (
+            self._local,
+            equals(NAMESPACE, service.namespace),
+            *build_pod_selector(None, {"matchLabels": service.selector or {}}),
+        )
+
+
+def _strip_sources(selector: Selector) -> Selector:
+    """Strip the `k8s:` and `any:` source prefixes from label keys."""
+    return tuple(
+        LabelRequirement(each.key.removeprefix("k8s:").removeprefix("any:"), each.operator, each.values)
+        for each in selector
+    )
+
+
+def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple[PortMatch, ...] | None:
+    ports: list[PortMatch] = []
+    for item in rule.get("toPorts") or ():
+        for port in item.get("ports") or ({"port": "0"},):
+            name = (port.get("protocol") or "ANY").upper()
+            protocols = any_protocol if name == "ANY" else (Protocol(name),)
+            ports += (parse_port(each, port.get("port"), port.get("endPort")) for each in protocols)
+    for item in rule.get("icmps") or ():
+        for entry in item.get("fields") or ():
+            if entry.get("family", "IPv4") == "IPv4":
+                number = _ICMP_TYPES.get(str(entry["type"]), entry["type"])
+                ports.append(PortMatch(Protocol.ICMP, int(number), int(number)))
+            else:
+                number = _ICMPV6_TYPES.get(str(entry["type"]), entry["type"])
+                ports.append(PortMatch(Protocol.ICMPV6, int(number), int(number)))
+    return tuple(ports) if rule.get("toPorts") or rule.get("icmps") else None
+
+
+def _is_layer_7(rule: Mapping[str, Any]) -> bool:
+    authentication = rule.get("authentication") or {}
+    return authentication.get("mode", "disabled") != "disabled" or any(
+        item.get("rules") or any(item.get(key) for key in _LAYER_7) for item in rule.get("toPorts") or ()
+    )

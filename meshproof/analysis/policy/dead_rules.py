@@ -1,0 +1,243 @@
+"""Find Kubernetes and Cilium policy rules that never match, and explain why."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+
+from meshproof.analysis.policy.additive import AdditiveRule, IpBlock, ParsedSpec, PortMatch, RulePeers
+from meshproof.analysis.policy.cilium.evaluation import parse_cilium_policies
+from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities, PodIndex
+from meshproof.analysis.policy.kubernetes.admin_network_policy import ADMIN
+from meshproof.analysis.policy.kubernetes.network_policy import KubernetesEngine
+from meshproof.analysis.policy.model import DeadRule, Engine, Protocol, World
+from meshproof.analysis.policy.selectors.label_selector import (
+    LabelOperator,
+    LabelRequirement,
+    Selector,
+    find_conflict,
+    implies,
+)
+from meshproof.analysis.policy.sets.cidrs import dual_stack_set, ipv4_set
+from meshproof.analysis.policy.sets.intervals import IntervalSet
+
+_EMPTY_EXPLANATIONS = {
+    "empty-rule": "a rule without peers or ports matches nothing",
+    "empty-peer-list": "an empty peer list matches nothing",
+    "entity-none": 'the entity "none" matches nothing',
+}
+
+
+def find_dead_additive_rules(world: World) -> tuple[DeadRule, ...]:
+    """Return the dead rules in policy order.
+
+    A policy that selects nothing is reported once, under its own path. Reasons that depend on existing pods are
+    reported only for clusters with known endpoints.
+    """
+    return tuple(_DeadRuleFinder(world).find())
+
+
+class _DeadRuleFinder:
+    def __init__(self, world: World) -> None:
+        identities = Identities(world)
+        self._pods = PodIndex(world.endpoints, identities)
+        self._clusters_with_pods = {endpoint.cluster for endpoint in world.endpoints}
+        by_identity = world.engine is Engine.CILIUM and world.options.meshed
+        self._world, self._managed = world, ipv4_set(world.options.pod_cidrs if by_identity else ())
+        self._tiered: list[ParsedSpec] = []
+        if world.engine is Engine.KUBERNETES:
+            engine = KubernetesEngine(world)
+            self._tiered = engine.cluster_policies.specs
+            self._specs, self._invalid = engine.index.specs, engine.invalid_policies
+        else:
+            self._specs, self._invalid = parse_cilium_policies(world, identities)
+        self._deny_rules: dict[tuple[str, Selector], list[AdditiveRule]] = {}
+        for spec in self._specs:
+            for rule in (rule for rule in spec.rules if rule.deny):
+                self._deny_rules.setdefault((spec.policy.cluster, spec.subject), []).append(rule)
+        self._deny_cache: dict[tuple[str, Selector], list[AdditiveRule]] = {}
+        self._match_cache: dict[Selector, bool] = {}
+
+    def find(self) -> Iterator[DeadRule]:
+        for policy, reason in self._invalid:
+            yield DeadRule(policy.path, "invalid", explanation=f"invalid policy: {reason}", cluster=policy.cluster)
+        for spec in (*self._tiered, *self._specs):
+            dead = self._dead_spec(spec)
+            for each in (dead,) if dead else map(partial(self._dead_rule, spec), spec.rules):
+                if each is not None:
+                    yield replace(each, cluster=spec.policy.cluster)
+
+    def _dead_spec(self, spec: ParsedSpec) -> DeadRule | None:
+        if reason := find_conflict(spec.subject):
+            reason = f"the policy selector is unsatisfiable: {reason}"
+            return DeadRule(spec.path, "unsatisfiable-selector", explanation=reason)
+        if self._has_pods(spec) and not any(True for _ in self._pods.selected(spec.subject)):
+            selector = _format_selectors((spec.subject,))
+            return DeadRule(spec.path, "selects-no-endpoints", explanation=f"no pod in the cluster matches {selector}")
+        return None
+
+    def _has_pods(self, spec: ParsedSpec) -> bool:
+        return spec.policy.cluster in self._clusters_with_pods
+
+    def _dead_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> DeadRule | None:
+        if rule.empty_reason:
+            return DeadRule(rule.path, rule.empty_reason, explanation=_EMPTY_EXPLANATIONS[rule.empty_reason])
+        peers = rule.peers
+        if peers is not None and not peers.unresolved:
+            if dead := self._contradiction(rule, peers):
+                return dead
+            only_pods = peers.blocks and not peers.selectors and self._managed and _union(peers.blocks) <= self._managed
+            if only_pods and not self._world.options_of(spec.policy.cluster).cidrs_match("pods"):
+                return DeadRule(
+                    rule.path,
+                    "cidr-covers-only-managed-endpoints",
+                    explanation="the CIDRs contain only pod IPs, and Cilium matches pods by identity, not by CIDR",
+                )
+        if reason := self._undefined_ports(spec, rule):
+            return DeadRule(rule.path, "named-port-undefined", explanation=reason)
+        if not rule.deny and (by := self._covering_deny_rule(spec, rule)):
+            return DeadRule(rule.path, "covered-by-deny", by=by, explanation=f"fully overridden by {by}")
+        if by := self._shadowing_rule(spec, rule):
+            return DeadRule(rule.path, "shadowed", by=by, explanation=f"shadowed by {by}")
+        if peers is not None and self._has_pods(spec) and self._matches_nothing(peers):
+            no_pod = f"no existing pod matches {_format_selectors(peers.selectors)}"
+            reason = no_pod if peers.selectors else "the referenced Service does not exist or has no backends"
+            return DeadRule(rule.path, "no-matching-peers", explanation=reason)
+        return None
+
+    def _contradiction(self, rule: AdditiveRule, peers: RulePeers) -> DeadRule | None:
+        conflicts = [find_conflict(selector) for selector in peers.selectors]
+        empty = [block for block in peers.blocks if not _block_addresses(block)]
+        if not all(conflicts) or len(empty) < len(peers.blocks):
+            return None
+        if conflicts:
+            return DeadRule(rule.path, "unsatisfiable-selector", explanation=conflicts[0])
+        if empty:
+            cidr = empty[0].cidr
+            return DeadRule(rule.path, "contradictory-nets", explanation=f"`except` covers all of {cidr}")
+        return None
+
+    def _undefined_ports(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
+        """Return an explanation if the rule has only named ports and no destination pod defines one, else ""."""
+        if not self._has_pods(spec) or not rule.ports or not all(port.name for port in rule.ports):
+            return ""
+        if rule.direction.value == "ingress":
+            targets = list(self._pods.selected(spec.subject))
+        else:
+            selectors = ((),) if rule.peers is None else rule.peers.selectors
+            targets = [pod for selector in selectors for pod in self._pods.selected(selector)]
+        defined = {(name, protocol) for pod in targets for name, protocol, _ in pod.ports}
+        if not targets or any((port.name, port.protocol) in defined for port in rule.ports):
+            return ""
+        names = " or ".join(f'"{name}"' for name in dict.fromkeys(port.name for port in rule.ports))
+        return f"no destination pod has a port named {names}"
+
+    def _shadowing_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
+        """Return an earlier rule of the Admin or Baseline tier that matches all of a rule's traffic, or ""."""
+        for other in self._tiered:
+            same_tier = other.tier == spec.tier
+            precedes = other is spec or (other.priority < spec.priority if same_tier else other.tier == ADMIN)
+            if not precedes or find_conflict((*spec.subject, *other.subject)):
+                continue
+            for earlier in (each for each in other.rules if each.direction is rule.direction):
+                if earlier is rule or (earlier.passes and not same_tier):
+                    return ""
+                covers = _within_ports(rule.ports, earlier.ports) and _within_peers(rule.peers, earlier.peers)
+                if covers and implies(spec.subject, other.subject):
+                    return earlier.path
+        return ""
+
+    def _covering_deny_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
+        return next(
+            (
+                deny_rule.path
+                for deny_rule in self._deny_rules_for(spec)
+                if deny_rule.direction is rule.direction
+                and _within_ports(rule.ports, deny_rule.ports)
+                and _within_peers(rule.peers, deny_rule.peers)
+            ),
+            "",
+        )
+
+    def _deny_rules_for(self, spec: ParsedSpec) -> list[AdditiveRule]:
+        """Return the deny rules of the same cluster that apply to every pod that the spec selects."""
+        key = spec.policy.cluster, spec.subject
+        if key not in self._deny_cache:
+            self._deny_cache[key] = [
+                deny_rule
+                for (cluster, subject), deny_rules in self._deny_rules.items()
+                if cluster == spec.policy.cluster and implies(spec.subject, subject)
+                for deny_rule in deny_rules
+            ]
+        return self._deny_cache[key]
+
+    def _matches_nothing(self, peers: RulePeers) -> bool:
+        if peers.blocks or peers.unresolved:
+            return False
+        return not any(self._has_match(selector) for selector in peers.selectors)
+
+    def _has_match(self, selector: Selector) -> bool:
+        """Return whether any peer matches. Reserved identities (host, world) are assumed to exist."""
+        if selector not in self._match_cache:
+            reserved = any(each.key.startswith(RESERVED) for each in selector)
+            self._match_cache[selector] = not selector or reserved or any(True for _ in self._pods.selected(selector))
+        return self._match_cache[selector]
+
+
+def _block_addresses(block: IpBlock) -> IntervalSet:
+    return dual_stack_set([block.cidr]) - dual_stack_set(block.exceptions)
+
+
+def _union(blocks: tuple[IpBlock, ...]) -> IntervalSet:
+    union = IntervalSet()
+    for block in blocks:
+        union = union | _block_addresses(block)
+    return union
+
+
+def _within_peers(inner: RulePeers | None, outer: RulePeers | None) -> bool:
+    """Return True only if `inner` is provably a subset of `outer`."""
+    if outer is None:
+        return True
+    if any(not selector for selector in outer.selectors):
+        return True
+    if inner is None or inner.unresolved:
+        return False
+    if inner.blocks and not _union(inner.blocks) <= _union(outer.blocks):
+        return False
+    return all(any(implies(narrow, wide) for wide in outer.selectors) for narrow in inner.selectors)
+
+
+def _within_ports(inner: tuple[PortMatch, ...] | None, outer: tuple[PortMatch, ...] | None) -> bool:
+    if outer is None:
+        return True
+    if inner is None:
+        return False
+    by_number = [each for each in outer if not each.name]
+    numbers = {
+        protocol: IntervalSet.of((each.first, each.last) for each in by_number if each.protocol is protocol)
+        for protocol in Protocol
+    }
+    return all(
+        each in outer if each.name else IntervalSet.of([(each.first, each.last)]) <= numbers[each.protocol]
+        for each in inner
+    )
+
+
+def _format_selectors(selectors: tuple[Selector, ...]) -> str:
+    requirements = [
+        [_format_requirement(each) for each in selector if each.operator is not LabelOperator.EXISTS]
+        for selector in selectors
+    ]
+    conjunctions = [" and ".join(filter(None, each)) for each in requirements]
+    return "; or ".join(filter(None, conjunctions)) or "the selector"
+
+
+def _format_requirement(requirement: LabelRequirement) -> str:
+    """Format a requirement with short names for the implicit cluster and namespace labels."""
+    if requirement.key == CLUSTER and requirement.values == {""}:
+        return ""
+    aliases = {NAMESPACE: "namespace", CLUSTER: "cluster"}
+    key = requirement.key.replace(NAMESPACE_LABELS, "namespace label ")
+    return str(replace(requirement, key=aliases.get(key, key)))

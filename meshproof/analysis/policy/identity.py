@@ -1,0 +1,121 @@
+"""Compute Cilium-style security identity labels for pods, nodes and external addresses.
+
+A pod has its own labels plus labels for its namespace, service account and cluster. Other endpoints have a reserved
+label: host, remote-node or world. Kubernetes NetworkPolicy is evaluated over the same labels, with `NAMESPACE_LABELS`
+as the key prefix of a namespaceSelector.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from meshproof.analysis.policy.label_filter import is_identity_label
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, World
+from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, exists, parse_label_selector
+
+NAMESPACE = "io.kubernetes.pod.namespace"
+NAMESPACE_LABELS = "io.cilium.k8s.namespace.labels."
+CLUSTER = "io.cilium.k8s.policy.cluster"
+SERVICE_ACCOUNT = "io.cilium.k8s.policy.serviceaccount"
+RESERVED = "reserved:"
+HOST = RESERVED + "host"
+REMOTE_NODE = RESERVED + "remote-node"
+API_SERVER = RESERVED + "kube-apiserver"
+"""Set in addition to the reserved label of a node or an external address."""
+
+WORLD = RESERVED + "world"
+
+SPECIAL_ENTITIES = ("init", "health", "ingress", "unmanaged")
+"""Cilium's reserved identities for endpoints inside a cluster that have no pod identity."""
+
+ENTITIES = (
+    *("all", "world", "world-ipv4", "world-ipv6", "cluster", "cluster-mesh", "host", "remote-node"),
+    *(*SPECIAL_ENTITIES, "kube-apiserver", "none"),
+)
+
+_HOST_LABELS = {HOST: ""}
+_REMOTE_NODE_LABELS = {REMOTE_NODE: ""}
+_WORLD_LABELS = {family: {WORLD: "", f"{WORLD}-ipv{family}": ""} for family in (4, 6)}
+
+
+class Identities:
+    """Computes and caches the identity labels of endpoints."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._pods: dict[int, tuple[Endpoint, Mapping[str, str]]] = {}
+
+    def peer_labels(self, endpoint: Endpoint, subject: Endpoint, family: int = 4) -> Mapping[str, str]:
+        """Return the labels of an endpoint as seen from the node of `subject`."""
+        reserved = _WORLD_LABELS[family]
+        if endpoint.kind is EndpointKind.POD and not self.is_external(endpoint, subject):
+            return self.pod_labels(endpoint)
+        if not self.is_external(endpoint, subject):
+            reserved = _HOST_LABELS if same_node(endpoint, subject) else _REMOTE_NODE_LABELS
+        return {**reserved, API_SERVER: ""} if API_SERVER in endpoint.labels else reserved
+
+    def is_external(self, endpoint: Endpoint, subject: Endpoint) -> bool:
+        """Return whether the node of `subject` knows an endpoint only by its address."""
+        unmeshed = self._world.engine is Engine.CILIUM and not self._world.options.meshed
+        return endpoint.kind is EndpointKind.EXTERNAL or (unmeshed and endpoint.cluster != subject.cluster)
+
+    def is_visible(self, key: str, cluster: str) -> bool:
+        """Return whether selectors can see a label of a cluster's pods."""
+        world = self._world
+        return world.engine is not Engine.CILIUM or is_identity_label(key, world.options_of(cluster).label_filter)
+
+    def pod_labels(self, pod: Endpoint) -> Mapping[str, str]:
+        """Return the labels of a pod, which are the same on every node."""
+        cached = self._pods.get(id(pod))
+        if cached is None or cached[0] is not pod:
+            cached = self._pods[id(pod)] = (pod, self._labels(pod))
+        return cached[1]
+
+    def cluster_name(self, cluster: str) -> str:
+        """Return the Cluster Mesh name of a cluster."""
+        return self._world.options.cluster_names.get(cluster, cluster)
+
+    def _labels(self, pod: Endpoint) -> Mapping[str, str]:
+        namespace = self._world.namespaces.get((pod.cluster, pod.namespace), {})
+        labels = {
+            **pod.labels,
+            **{NAMESPACE_LABELS + key: value for key, value in namespace.items()},
+            NAMESPACE: pod.namespace,
+            CLUSTER: self.cluster_name(pod.cluster),
+            **({SERVICE_ACCOUNT: pod.service_account} if pod.service_account else {}),
+        }
+        return {key: value for key, value in labels.items() if self.is_visible(key, pod.cluster)}
+
+
+def same_node(first: Endpoint, second: Endpoint) -> bool:
+    """Return whether two endpoints are on the same node."""
+    return bool(first.node) and (first.cluster, first.node) == (second.cluster, second.node)
+
+
+def build_pod_selector(namespaces: Mapping[str, Any] | None, pods: Mapping[str, Any] | None) -> Selector:
+    """Combine a namespaceSelector and a podSelector into a selector that matches only pods."""
+    return (exists(NAMESPACE), *parse_label_selector(namespaces, NAMESPACE_LABELS), *parse_label_selector(pods))
+
+
+class PodIndex:
+    """An inverted index from labels to pods."""
+
+    def __init__(self, pods: Iterable[Endpoint], identities: Identities) -> None:
+        self._pods = [(pod, identities.pod_labels(pod)) for pod in pods if pod.kind is EndpointKind.POD]
+        self._by_label: dict[tuple[str, str], list[int]] = {}
+        for index, (_, labels) in enumerate(self._pods):
+            for pair in labels.items():
+                self._by_label.setdefault(pair, []).append(index)
+
+    def selected(self, selector: Selector) -> Iterable[Endpoint]:
+        """Yield the matching pods in input order."""
+        required = [requirement for requirement in selector if requirement.operator is LabelOperator.IN]
+        by_label: list[list[int]] = [
+            [index for value in each.values for index in self._by_label.get((each.key, value), ())] for each in required
+        ]
+        candidates = min(by_label, key=len) if by_label else range(len(self._pods))
+        for index in sorted(candidates):
+            pod, labels = self._pods[index]
+            if all(requirement.matches(labels) for requirement in selector):
+                yield pod

@@ -1,0 +1,168 @@
+"""Report policy rules that allow more than `policy.allow` declares (NET-POL-007, 011, 013)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from itertools import islice
+
+from meshproof.analysis.policy.judges.coverage import planned_pod
+from meshproof.analysis.policy.judges.flows import observed_flows
+from meshproof.analysis.policy.judges.intent import intent_of
+from meshproof.analysis.policy.judges.labels import database_pods
+from meshproof.analysis.policy.judges.observed import FlowResult
+from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, World
+from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, world_of
+from meshproof.analysis.policy.remainder.flows import DEFAULT_ALLOW
+from meshproof.analysis.policy.remainder.search import ExcessFlows, Remainder, compute_remainder
+from meshproof.analysis.policy.settings import why_unenforced
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.cidr import IpAddress
+from meshproof.model.facts import Enforcement, Gap, Participant, PeerKind, Policies, WitnessProbe
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.verdict import Finding
+
+_INPUTS = ("objects", "endpoints", "namespaces", "accounts", "services", "settings")
+_EXPECTED = "the policy objects to allow only what policy.allow declares"
+
+
+def remainder_findings(
+    plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
+) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for the flows that the policies allow beyond the intent.
+
+    An excess is a violation even if its witness probe failed, since only the peer's policy may be blocking it. It is a
+    gap if an unread or unmodelled object could deny it, unless the probe succeeded.
+
+    `direction` selects flows with non-database peers; None selects both directions between database pods.
+    """
+    world, result = evaluate_remainder(policies, plan, probe_addresses(enforcement.participants))
+    may_federate = world.engine is Engine.CALICO and not world.options.federation
+    unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("remotes"))]
+    unknown = [each for each in result.unknown if direction in (None, each.direction)]
+    gaps = [
+        *gap_findings(unread),
+        *(Finding(_subject(each.cluster, each.direction), _EXPECTED, each.reason) for each in unknown),
+    ]
+    uncertain = {(each.cluster, each.direction) for each in unknown if each.may_deny}
+    probes = {(each.region, each.direction, each.rule, each.internal): each for each in enforcement.witnesses}
+    violations = []
+    for excess in result.excess:
+        if direction is not (None if excess.internal else excess.direction):
+            continue
+        probe = probes.get((excess.pod.cluster, excess.direction.value, excess.rule, excess.internal))
+        certain = (excess.pod.cluster, excess.direction) not in uncertain and _inputs_complete(
+            plan, excess, unread, enforcement
+        )
+        if certain or (probe and probe.arrived):
+            violations.append(_finding(world, excess, probe))
+        elif not any(gap.region == excess.pod.cluster and gap.concerns("objects") for gap in unread):
+            gaps.append(_finding(world, excess, probe))
+    if world.engine is Engine.KUBERNETES and not violations:
+        gaps += _unconfirmed_tiers(plan, policies, enforcement, direction)
+    return violations, gaps
+
+
+def _unconfirmed_tiers(
+    plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
+) -> Iterator[Finding]:
+    """Yield a gap for undeclared flows that are open if the CNI ignores policy.networking.k8s.io, as many do."""
+    objects = tuple(each for each in policies.objects if not each.api_version.startswith(CLUSTER_POLICY_GROUP))
+    if len(objects) == len(policies.objects):
+        return
+    without = replace(policies, objects=objects)
+    enforcing = set(_denying_clusters(plan, policies, without, enforcement))
+    world, remainder = evaluate_remainder(without, plan, probe_addresses(enforcement.participants))
+    for excess in remainder.excess:
+        if direction is (None if excess.internal else excess.direction) and excess.pod.cluster not in enforcing:
+            observed = "only the Admin or Baseline tier denies it, and no probe shows that the CNI enforces these tiers"
+            yield Finding(_finding(world, excess, None).subject, _EXPECTED, observed)
+
+
+def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforcement: Enforcement) -> Iterator[str]:
+    """Yield the clusters that blocked a probe which `policies` deny and `without` allows."""
+    complete, reduced = (PolicyPredictor(plan, each, enforcement.participants) for each in (policies, without))
+    for flow in observed_flows(enforcement):
+        if flow.direct and flow.result is FlowResult.BLOCKED and not flow.uncertainty:
+            decision = complete.decide(flow)
+            if decision and not decision.allowed and reduced.disagrees(flow):
+                yield flow.target.region if decision.egress.allowed else flow.source.region
+
+
+def probe_addresses(participants: Iterable[Participant]) -> frozenset[IpAddress]:
+    """Return the addresses of test pods with a role, which a controller may have added to a network set."""
+    pods = (each for each in participants if each.kind is PeerKind.ROLE)
+    return frozenset(ip for each in pods for ip in (each.address, each.ipv6_address) if ip)
+
+
+@cached_on_facts
+def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IpAddress]) -> tuple[World, Remainder]:
+    """Return the policy model and its remainder. A region without database pods is evaluated for a planned pod."""
+    world = world_of(policies, plan)
+    role = next((each for each in intent_of(plan).roles if each.name == DATABASE), None)
+    if role is None:
+        return world, Remainder()
+    members = {(pod.region, pod.namespace, pod.name) for pod in database_pods(plan, policies)}
+    database = [
+        pod
+        for pod in world.endpoints
+        if pod.labels.get(role.key) == role.value or (pod.cluster, pod.namespace, pod.name) in members
+    ]
+    planned = [
+        replace(planned_pod(plan, region.name), address=region.pod_cidr[-1])
+        for region in plan.regions
+        if all(pod.cluster != region.name for pod in database)
+    ]
+    world = replace(world, endpoints=(*world.endpoints, *planned))
+    return world, compute_remainder(plan, world, [*database, *planned], transient.union(policies.transient))
+
+
+def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforcement: Enforcement) -> bool:
+    """Return whether the clusters of both ends of the witness were read completely."""
+    witness = excess.witness
+    if enforcement.ipv6 and witness.address.version == 6 and not plan.dual_stack:  # the pod CIDRs are unknown
+        return False
+    regions = {
+        excess.pod.cluster,
+        *(each.name for each in plan.regions for cidr in each.pod_cidrs if witness.address in cidr),
+    }
+    regions.update(each.name for each in plan.regions if each.ipv6_pod_cidr and witness.address in each.ipv6_pod_cidr)
+    return not any(gap.region in (*regions, "") for gap in unread)
+
+
+def _subject(cluster: str, direction: Direction) -> str:
+    return f"{direction.value} of the database pods of {cluster}"
+
+
+def _finding(world: World, excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
+    pod, witness = excess.pod, excess.witness
+    ends = [excess.peer, f"{pod.namespace}/{pod.name}"]
+    source, target = ends if excess.direction is Direction.INGRESS else ends[::-1]
+    allows, cause = f"rule {excess.rule} allows", "the rule is wider than the intent, or policy.allow lacks an entry"
+    if excess.rule == DEFAULT_ALLOW:
+        allows, cause = "no policy denies", "no enforced policy isolates the pod in this direction, or a Pass skips it"
+        ignored = (
+            f"{each.rule} has no effect: {each.explanation}" for each in world.ignored if each.cluster == pod.cluster
+        )
+        cause = why_unenforced(world, pod) or "; ".join((cause, *islice(ignored, 1)))
+    if pod.kind is EndpointKind.HOST_POD:
+        cause = "the pod uses hostNetwork, and network policy does not apply to it"
+    # Waivers match the subject: without rule and ports, accepting one flow would accept every later one.
+    return Finding(
+        f"{_subject(pod.cluster, excess.direction)}: {allows} undeclared {witness.extent}",
+        _EXPECTED,
+        f"witness: {source} -> {target}, {witness.packet}; {_describe_probe(probe)}",
+        cause,
+    )
+
+
+def _describe_probe(probe: WitnessProbe | None) -> str:
+    if probe is None:
+        return "not probed"
+    if probe.arrived is None:
+        return f"not probed: {probe.detail}"
+    if probe.arrived:
+        return f"confirmed by a probe ({probe.detail})"
+    return f"a probe got no response ({probe.detail}): the peer's policy or the network may be blocking it"

@@ -1,0 +1,278 @@
+"""Turn probe results into verdicts on flows that policy must allow or deny."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from meshproof.analysis.policy.judges.connectivity import WorkingPaths
+from meshproof.analysis.policy.judges.intent import is_intended
+from meshproof.analysis.policy.judges.observed import (
+    FlowResult,
+    ObservedFlow,
+    describe_participant,
+    format_protocol_port,
+    resolve_trials,
+)
+from meshproof.analysis.policy.judges.predicted import USE_REAL_PODS, PolicyPredictor
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode
+from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings
+from meshproof.model.facts.policy import TEST_PODS_UNUSED
+from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.measurements import format_counts
+from meshproof.model.plan import DATABASE, Plan, PolicyPlan
+from meshproof.model.verdict import Finding, Verdict, conclude
+
+CaseKey = Callable[[ObservedFlow], Hashable]
+FlowGroups = dict[tuple[str, str], list[ObservedFlow]]
+
+_PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
+_TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
+_NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
+_SPOOFING = "the node does not validate source addresses, so any pod with NET_RAW can impersonate another"
+
+
+@cached_on_facts
+def observed_flows(enforcement: Enforcement) -> Sequence[ObservedFlow]:
+    """Return all probed flows except port sweeps."""
+    return resolve_trials(enforcement.participants, enforcement.trials)
+
+
+@cached_on_facts
+def working_paths(enforcement: Enforcement) -> WorkingPaths:
+    """Return the node pairs between which a probe succeeded."""
+    return WorkingPaths(observed_flows(enforcement))
+
+
+@cached_on_facts
+def flows_by_intent(enforcement: Enforcement, intent: PolicyPlan) -> Mapping[bool | None, Sequence[ObservedFlow]]:
+    """Group the probed flows by intent: True (allow), False (deny) or None (unspecified)."""
+    flows: dict[bool | None, list[ObservedFlow]] = {True: [], False: [], None: []}
+    for flow in observed_flows(enforcement):
+        flows[is_intended(intent, flow)].append(flow)
+    return flows
+
+
+def judge_allowed(
+    plan: Plan,
+    policies: Policies,
+    enforcement: Enforcement,
+    flows: list[ObservedFlow],
+    *,
+    expected: str,
+    key: CaseKey,
+    required: Mapping[Hashable, str],
+    what: str,
+) -> Verdict:
+    """Verify that all `flows` passed.
+
+    A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes.
+
+    `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
+    `expected` and `what` are passed to `conclude`.
+    """
+    predictor, paths = PolicyPredictor(plan, policies, enforcement.participants), working_paths(enforcement)
+    representative, unrepresentative = split_representative(flows, predictor)
+    passed: list[ObservedFlow] = []
+    blocked: list[ObservedFlow] = []
+    unreachable: list[ObservedFlow] = []
+    inconclusive: list[ObservedFlow] = []
+    for flow in representative:
+        if flow.result is FlowResult.PASSED:
+            passed.append(flow)
+        elif flow.result is FlowResult.UNDECIDED or not (flow.source.healthy and flow.target.healthy):
+            inconclusive.append(flow)
+        else:
+            (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)
+    covered = {(key(flow), flow.target.family) for flow in (*blocked, *passed)}
+    # One test pod can replace another, but no pod can replace a real one.
+    undecided = [
+        flow
+        for flow in inconclusive
+        if flow.source.kind is PeerKind.MEMBER or (key(flow), flow.target.family) not in covered
+    ]
+    return conclude(
+        expected=expected,
+        examined=len(blocked) + len(passed),
+        what=what,
+        measured=_with_pods_used(format_counts((flow.port_label for flow in passed), "allowed"), passed),
+        violations=[_blocked_finding(group, flows, predictor) for group in group_by_peers(blocked).values()],
+        gaps=[
+            *probe_gaps(enforcement),
+            *unrepresentative,
+            *(_unreachable_finding(group) for group in group_by_peers(unreachable).values()),
+            *(inconclusive_finding(group) for group in group_by_peers(undecided).values()),
+            *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
+        ],
+    )
+
+
+def judge_denied(
+    flows: Iterable[ObservedFlow],
+    predictor: PolicyPredictor,
+    enforcement: Enforcement,
+    *,
+    expected: str,
+    key: CaseKey,
+    required: Mapping[Hashable, str],
+    gaps: Iterable[Finding],
+    what: str,
+    violations: Iterable[Finding] = (),
+    warnings: Iterable[str] = (),
+) -> Verdict:
+    """Verify that all `flows` were denied while their positive controls passed.
+
+    `key` and `required` are as in `judge_allowed`. The other keyword arguments are passed to `conclude`.
+    """
+    flows = list(flows)
+    representative, unrepresentative = split_representative(flows, predictor)
+    passed = [flow for flow in representative if flow.result is FlowResult.PASSED]
+    denied = [flow for flow in representative if flow.result is FlowResult.BLOCKED and not flow.uncertainty]
+    inconclusive = [flow for flow in representative if flow.result is not FlowResult.PASSED and flow.uncertainty]
+    return conclude(
+        expected=expected,
+        examined=len(passed) + len(denied),
+        what=what,
+        measured=_with_pods_used(
+            format_counts((flow.port_label for flow in denied), "positive controls passed; denied"), denied
+        ),
+        violations=[*(not_denied_finding(group, predictor) for group in group_by_peers(passed).values()), *violations],
+        gaps=[
+            *gaps,
+            *unrepresentative,
+            *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
+            *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
+        ],
+        warnings=tuple(warnings),
+    )
+
+
+def split_representative(
+    flows: Iterable[ObservedFlow], predictor: PolicyPredictor
+) -> tuple[list[ObservedFlow], list[Finding]]:
+    """Return the flows whose results apply to the real database pods, and gaps for the others."""
+    representative: list[ObservedFlow] = []
+    unrepresentative: list[ObservedFlow] = []
+    for flow in flows:
+        (unrepresentative if predictor.unrepresentative_reason(flow) else representative).append(flow)
+    expected = "the same policy for test pods and real pods"
+    return representative, [
+        Finding(
+            flow_subject(group[0]), expected, f"{format_flows(group)}: {predictor.unrepresentative_reason(group[0])}"
+        )
+        for group in group_by_peers(unrepresentative).values()
+    ]
+
+
+def group_by_peers(flows: Iterable[ObservedFlow]) -> FlowGroups:
+    """Group flows by the descriptions of their source and target."""
+    groups: defaultdict[tuple[str, str], list[ObservedFlow]] = defaultdict(list)
+    for flow in flows:
+        groups[describe_participant(flow.source), describe_participant(flow.target)].append(flow)
+    return dict(groups)
+
+
+def flow_subject(flow: ObservedFlow) -> str:
+    """Return "SOURCE -> TARGET" for a finding."""
+    return f"{describe_participant(flow.source)} -> {describe_participant(flow.target)}"
+
+
+def format_flows(group: Iterable[ObservedFlow]) -> str:
+    """List the protocols and ports of the flows, with the probe mode unless it is direct."""
+    return format_list(
+        dict.fromkeys(flow.port_label + ("" if flow.direct else f" ({flow.trial.mode.value})") for flow in group)
+    )
+
+
+def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) -> Finding:
+    """Return the violation for undeclared flows that passed between one pair of peers."""
+    example = next((flow for flow in group if predictor.disagrees(flow)), group[0])
+    observed = f"passed from {example.source.name} to {example.target.name} ({example.target.ip})"
+    prediction = predictor.explain(example)
+    # A waiver for what a rule allows between two peers must not also cover a failure of enforcement.
+    return Finding(
+        flow_subject(example) + (" (denied by the policy objects)" if predictor.disagrees(example) else ""),
+        f"{format_flows(group)} to be denied",
+        "; ".join(filter(None, (f"{format_flows(group)} {observed}", prediction))),
+        _cause(example, predictor),
+    )
+
+
+def _cause(flow: ObservedFlow, predictor: PolicyPredictor) -> str | None:
+    if flow.trial.mode is ProbeMode.SPOOFED:
+        return _SPOOFING
+    return None if predictor.decide(flow) is None else _NOT_ENFORCED if predictor.disagrees(flow) else _TOO_PERMISSIVE
+
+
+def inconclusive_finding(group: list[ObservedFlow]) -> Finding:
+    """Return the gap for inconclusive probes between one pair of peers."""
+    return Finding(
+        flow_subject(group[0]), f"a conclusive probe of {format_flows(group)}", group[0].uncertainty or "no result"
+    )
+
+
+def unprobed_findings(required: Mapping[Hashable, str], probed: set[Hashable]) -> list[Finding]:
+    """Return a gap for each required case that was not probed."""
+    return [Finding(name, "to be probed", "not probed") for key, name in required.items() if key not in probed]
+
+
+def _coverage_gaps(
+    plan: Plan, enforcement: Enforcement, flows: Sequence[ObservedFlow], key: CaseKey, required: Mapping[Hashable, str]
+) -> list[Finding]:
+    """Return gaps for the required cases without a probe. With dual stack, those between pods need one per family."""
+    gaps = unprobed_findings(required, {key(flow) for flow in flows if flow.target.family == 4})
+    if plan.dual_stack:
+        to_pods = {key(flow) for flow in flows if flow.target.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)}
+        cases = {case: f"{name} (IPv6)" for case, name in required.items() if case in to_pods}
+        gaps += unprobed_findings(cases, {key(flow) for flow in flows if flow.target.family == 6})
+    if gaps and not any(flow.source.kind is PeerKind.MEMBER for flow in flows):
+        unused = (replace(gap, error=f"{gap.error}; {USE_REAL_PODS}") for gap in unused_test_pods(enforcement))
+        return [*gap_findings(unused), *gaps]
+    return gaps
+
+
+def unused_test_pods(enforcement: Enforcement) -> list[Gap]:
+    """Return a gap for each region whose database test pods were not used, because policy treats them differently."""
+    return [gap for gap in enforcement.gaps if gap.parts == (TEST_PODS_UNUSED,)]
+
+
+def _with_pods_used(measured: str, flows: Sequence[ObservedFlow]) -> str:
+    """Prefix a measurement with how many real database pods and test pods were its sources and targets."""
+    nouns = {PeerKind.MEMBER: "real database pod", PeerKind.ROLE: "database test pod"}
+    phrases = []
+    for word, ends in (("from", {flow.source for flow in flows}), ("to", {flow.target for flow in flows})):
+        kinds = [kind for kind, _, _ in {(end.kind, end.region, end.name) for end in ends if end.role == DATABASE}]
+        if counts := [pluralize(kinds.count(kind), noun) for kind, noun in nouns.items() if kind in kinds]:
+            phrases.append(f"{word} {format_list(counts)}")
+    return "; ".join(filter(None, (", ".join(phrases), measured)))
+
+
+def probe_gaps(enforcement: Enforcement, *parts: str) -> list[Finding]:
+    """Return the observer's gaps in `parts`, by default those in test pods and probes."""
+    return gap_findings(enforcement.gaps, *(parts or ("participants", "trials")))
+
+
+def _unreachable_finding(group: list[ObservedFlow]) -> Finding:
+    observed = "no traffic passes between their nodes, and no policy explains that: check routing and the underlay"
+    return Finding(flow_subject(group[0]), f"a working path on which to probe {format_flows(group)}", observed)
+
+
+def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predictor: PolicyPredictor) -> Finding:
+    first = group[0]
+    same_pair = [flow for flow in flows if flow_subject(flow) == flow_subject(first)]
+    outcome = OUTCOME_TEXT.get(first.trial.outcome, first.trial.outcome.value)
+    prediction = predictor.explain(first)
+    observed = f"{format_flows(group)}: {outcome} in {len(group)} of {pluralize(len(same_pair), 'connection')}"
+    return Finding(
+        flow_subject(first),
+        f"{format_flows(group)} to be allowed",
+        "; ".join(filter(None, (observed, prediction))),
+        None if not prediction else _PATH_BROKEN if predictor.disagrees(first) else "the policy objects deny the flow",
+    )
+
+
+def format_tcp_ports(ports: Iterable[int]) -> str:
+    """Format as "TCP 8080 and TCP 26257"."""
+    return format_list(format_protocol_port("TCP", port) for port in sorted(ports))

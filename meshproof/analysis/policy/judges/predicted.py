@@ -1,0 +1,341 @@
+"""Predict from the policy objects whether a probed flow is allowed."""
+
+from __future__ import annotations
+
+from bisect import bisect
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+from ipaddress import IPv4Address
+from itertools import product
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.calico.evaluation import SPECIAL_PORTS
+from meshproof.analysis.policy.cluster_dns import dns_pods
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.identity import API_SERVER
+from meshproof.analysis.policy.judges.intent import intent_of, is_intended
+from meshproof.analysis.policy.judges.labels import database_pods
+from meshproof.analysis.policy.judges.network_sets import with_probes_listed
+from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, role_of
+from meshproof.analysis.policy.model import Decision, DirectionDecision, Endpoint, EndpointKind, Flow, Protocol, World
+from meshproof.analysis.policy.port_classes import partition_ports
+from meshproof.analysis.policy.read import world_of
+from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, ProbeMode, ProbeOutcome
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import DATABASE, Plan
+
+_KINDS = {
+    PeerKind.NODE: EndpointKind.NODE,
+    PeerKind.API_SERVER: EndpointKind.NODE,
+    PeerKind.OUTSIDE: EndpointKind.EXTERNAL,
+}
+"""All other participants are pods."""
+
+USE_REAL_PODS = "set probes.workload_access to probe from the real pods"
+
+_ICMPV6_ECHO = 128
+_API_SERVER_PORTS = (443, 6443)
+"""Usual target ports of the `kubernetes` Service. Policy is evaluated after DNAT."""
+
+_DEFAULT_REASONS = {
+    "not-policed": "not subject to policy in {region}",
+    "non-isolated": "no policy of {region} selects it",
+    "default-allow": "no policy of {region} selects it",
+    "default-deny": "no rule of {region} allows it",
+    "isolated": "no rule of {region} allows it",
+    "node-to-local-pod": "a node reaches its own pods",
+    "localhost": "a node reaches its own pods",
+}
+"""Explanations of decisions that no rule made."""
+
+
+class PolicyPredictor:
+    """Evaluates probed flows against the policy objects of all clusters.
+
+    Test pods are not in `policies`, so their endpoints are reconstructed from their roles.
+
+    Args:
+        plan: provides the roles' labels.
+        policies: the policy objects and existing pods.
+        participants: the sources and targets of the flows.
+        substitutes: per region, a real database pod to evaluate instead of the database test pods.
+        probes_listed: assume that network sets which enumerate pods include the test pods.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        policies: Policies,
+        participants: tuple[Participant, ...] = (),
+        substitutes: Mapping[str, Endpoint] | None = None,
+        *,
+        probes_listed: bool = True,
+    ) -> None:
+        self.plan = plan
+        self._policies = policies
+        self._participants = participants
+        self._substitutes = substitutes or {}
+        self._probes_listed = probes_listed
+        self._admitting: dict[tuple[str, str, str], str] = {}
+        self._cache: dict[tuple[int, int, str, int], Decision | None] = {}
+
+    @cached_property
+    def _observed(self) -> World:
+        return world_of(self._policies, self.plan)
+
+    @cached_property
+    def _test_endpoints(self) -> dict[IPv4Address, Endpoint]:
+        known = {endpoint.address for endpoint in self._observed.endpoints}
+        return {
+            participant.address: self._build_endpoint(participant)
+            for participant in self._participants
+            if participant.address not in known
+        }
+
+    @cached_property
+    def _world(self) -> World:
+        world = self._observed
+        if self._probes_listed:
+            world = with_probes_listed(world, intent_of(self.plan), self._participants)
+        return replace(world, endpoints=(*world.endpoints, *self._test_endpoints.values()))
+
+    @cached_property
+    def _evaluator(self) -> Evaluator:
+        return Evaluator(self._world)
+
+    @cached_property
+    def _by_address(self) -> dict[IPv4Address, Endpoint]:
+        return {endpoint.address: endpoint for endpoint in self._observed.endpoints} | self._test_endpoints
+
+    @cached_property
+    def _dns(self) -> dict[str, Endpoint]:
+        """A pod of each cluster's DNS."""
+        return dns_pods(self._world, self.plan.dns.namespace)
+
+    @cached_property
+    def _unread(self) -> frozenset[str]:
+        """The regions whose objects, pods or namespaces were not read."""
+        return frozenset(
+            gap.region for gap in self._policies.gaps if gap.concerns("objects", "endpoints", "namespaces")
+        )
+
+    def _endpoint(self, participant: Participant) -> Endpoint:
+        """Return the endpoint. The DNS cluster IP, which clusters may share, resolves to a backend pod."""
+        dns = self._dns.get(participant.region) if participant.kind is PeerKind.DNS else None
+        return dns or self._by_address[participant.address]
+
+    def _backends(self, participant: Participant, port: int) -> Iterator[tuple[Endpoint, int]]:
+        """Yield each possible (backend, port). An API server may run on a node or outside the cluster."""
+        end = self._endpoint(participant)
+        if participant.kind is not PeerKind.API_SERVER:
+            yield end, port
+            return
+        nodes = (each for each in self._world.endpoints if each.kind is EndpointKind.HOST_POD)
+        node = next((each.address for each in nodes if each.cluster == participant.region), end.address)
+        labels = {API_SERVER: ""}
+        for target_port in (port, *_API_SERVER_PORTS):
+            yield replace(end, kind=EndpointKind.EXTERNAL, cluster="", labels=labels), target_port
+            yield replace(end, address=node, cluster=participant.region, labels=labels), target_port
+
+    def decide(self, flow: ObservedFlow) -> Decision | None:
+        """Return the predicted decision, or None if there is no reliable prediction.
+
+        That is the case if either cluster was not read, the source is spoofed, or the decision depends on an unresolved
+        name or on where the API server runs.
+        """
+        return (self._as_read if self._unlisted(flow) else self)._predict(flow)
+
+    @cached_property
+    def _as_read(self) -> PolicyPredictor:
+        return PolicyPredictor(self.plan, self._policies, self._participants, probes_listed=False)
+
+    def _unlisted(self, flow: ObservedFlow) -> bool:
+        """Return whether only a network set that lacks a test pod explains the result."""
+        if not self._observed.network_sets and self._world.policies == self._observed.policies:
+            return False
+        with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
+        if with_probes is None or as_read is None:
+            return False
+        return with_probes.allowed != as_read.allowed == (flow.result is FlowResult.PASSED)
+
+    def _predict(self, flow: ObservedFlow) -> Decision | None:
+        trial = flow.trial
+        if trial.mode is ProbeMode.SPOOFED or not self._policies.endpoints:
+            return None
+        if flow.source.region in self._unread or flow.target.region in self._unread:
+            return None
+        key = trial.source, trial.target, trial.protocol, bisect(self._port_boundaries, trial.port)
+        if key not in self._cache:
+            self._cache[key] = self._decide(flow)
+        return self._cache[key]
+
+    @cached_property
+    def _port_boundaries(self) -> Sequence[int]:
+        """The first port of each range that all rules treat alike."""
+        return [first for first, _ in partition_ports(self._world, SPECIAL_PORTS)]
+
+    def _decide(self, flow: ObservedFlow) -> Decision | None:
+        source, protocol = self._endpoint(flow.source), Protocol(flow.trial.protocol)
+        family, icmp_type = flow.target.family, Flow.icmp_type
+        if family == 6 and not (source.ipv6_address and self._endpoint(flow.target).ipv6_address):
+            return None
+        if family == 6 and protocol is Protocol.ICMP:
+            protocol, icmp_type = Protocol.ICMPV6, _ICMPV6_ECHO
+        decisions = [
+            self._evaluator.decide(Flow(source, target, protocol, port, icmp_type=icmp_type, family=family))
+            for target, port in self._backends(flow.target, flow.trial.port)
+        ]
+        agreed = len({each.allowed for each in decisions}) == 1 and not any(each.unresolved for each in decisions)
+        return decisions[0] if agreed else None
+
+    def describe(self, flow: ObservedFlow) -> str:
+        """Describe the prediction; "" if there is none."""
+        decision = self.decide(flow)
+        if decision is None:
+            return ""
+        reasons = "; ".join(_explain_directions(flow, decision))
+        return f"policy {'allows' if decision.allowed else 'denies'} it ({reasons})"
+
+    def explain(self, flow: ObservedFlow) -> str:
+        """Describe the prediction and any conflict with the observed result; "" without a prediction."""
+        decision, passed = self.decide(flow), flow.result is FlowResult.PASSED
+        if decision is None or decision.allowed == passed:
+            return self.describe(flow)
+        return f"{self.describe(flow)}, yet it {'passed' if passed else 'was blocked'}"
+
+    def denies(self, flow: ObservedFlow) -> bool:
+        """Return whether the flow is predicted to be denied."""
+        decision = self.decide(flow)
+        return decision is not None and not decision.allowed
+
+    def disagrees(self, flow: ObservedFlow) -> bool:
+        """Return whether the observed result contradicts the prediction."""
+        decision = self.decide(flow)
+        return decision is not None and decision.allowed is not (flow.result is FlowResult.PASSED)
+
+    def unrepresentative_reason(self, flow: ObservedFlow) -> str:
+        """Return the reason why the result does not apply to the real database pods; "" if it does.
+
+        Test pods have the role's labels but run in another namespace, so policies may treat them differently.
+        """
+        test_pods = [end for end in (flow.source, flow.target) if (end.kind, end.role) == (PeerKind.ROLE, DATABASE)]
+        if unread := sorted({end.region for end in test_pods} & self._unread):
+            return f"the policy of {format_list(unread)} could not be read, so it may treat test pods differently"
+        if self._unlisted(flow):
+            return (
+                "a network set or ipBlock lists pods by address and did not list the probe pod, so the result does not "
+                "apply to the listed pods: maintain the list with a controller that follows pod labels"
+            )
+        if test_pods and (difference := self._compare(flow, test_pods[0])):
+            return f"{difference}; {USE_REAL_PODS}"
+        if namespace := self._admitting_namespace(flow):
+            key = f"policy.roles.{flow.source.role}.namespace"
+            return (
+                f"policy denies it for test pods in namespace {flow.source.namespace}, but allows it for the same "
+                f"label in {namespace}: set {key} to the role's namespaces"
+            )
+        return ""
+
+    def difference(self, participant: Participant) -> str:
+        """Return how policy treats a database test pod differently from the real pods; "" if alike, or if it is none.
+
+        The comparison covers the database's ports, to and from every other pod.
+        """
+        if (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
+            return ""
+        own = self._participants.index(participant)
+        peers = (i for i, each in enumerate(self._participants) if i != own and each.namespace)
+        for peer, port in product(peers, database_of(self.plan).ports):
+            for source, target in ((peer, own), (own, peer)):
+                trial = FlowTrial(source, target, "TCP", port, ProbeOutcome.INCONCLUSIVE)
+                flow = ObservedFlow(self._participants[source], self._participants[target], trial)
+                if difference := self._compare(flow, participant, flow.port_label):
+                    return difference
+        return ""
+
+    def _compare(self, flow: ObservedFlow, test_pod: Participant, name: str = "it") -> str:
+        decision, real = self._predict(flow), self._for_real_pods._predict(flow)
+        if decision is None or real is None or decision.allowed is real.allowed:
+            return ""
+        verbs = ("denies", "allows")
+        return (
+            f"policy {verbs[decision.allowed]} {name} for test pods in namespace {test_pod.namespace} but "
+            f"{verbs[real.allowed]} it for database pods in {database_of(self.plan).namespace(test_pod.region)}"
+        )
+
+    def _admitting_namespace(self, flow: ObservedFlow) -> str:
+        """Return a namespace from which a declared flow would be allowed, if only that of its test pod prevents it."""
+        source, intent = flow.source, intent_of(self.plan)
+        if source.kind is not PeerKind.ROLE or source.role == DATABASE or intent.role(source.role).namespaces:
+            return ""
+        if not (is_intended(intent, flow) and self.denies(flow)):
+            return ""
+        key = source.role, source.region, flow.target.region
+        if key not in self._admitting:
+            pod, target = self._endpoint(source), self._endpoint(flow.target)
+            others = tuple(each for each in self._world.endpoints if each is not pod)
+            moved = (replace(pod, namespace=name) for region, name in self._world.namespaces if region == source.region)
+            admitted = (
+                each.namespace
+                for each in moved
+                if Evaluator(replace(self._world, endpoints=(*others, each)))
+                .decide(Flow(each, target, Protocol.TCP, flow.trial.port))
+                .allowed
+            )
+            self._admitting[key] = next(admitted, "")
+        return self._admitting[key]
+
+    @cached_property
+    def _for_real_pods(self) -> PolicyPredictor:
+        """A predictor that gives database test pods the namespace, account, labels, ports and address of real ones."""
+        pods = database_pods(self.plan, self._policies)
+        real = {pod.region: self._by_address[pod.address] for pod in pods if pod.address is not None}
+        return PolicyPredictor(self.plan, self._policies, self._participants, real)
+
+    def _build_endpoint(self, participant: Participant) -> Endpoint:
+        endpoint = endpoint_of(self.plan, participant)
+        real = self._substitutes.get(participant.region)
+        if real is None or (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
+            return endpoint
+        # Use the planned role labels; NET-POL-002 verifies that the real pods have them.
+        labels = {**real.labels, **endpoint.labels}
+        return replace(real, name=participant.name, node=participant.node, labels=labels)
+
+
+def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:
+    """Convert a participant to an endpoint of the policy model."""
+    kind = _KINDS.get(participant.kind, EndpointKind.POD)
+    role, intent = role_of(participant), plan.policy
+    return Endpoint(
+        participant.name,
+        kind,
+        participant.address,
+        "" if kind is EndpointKind.EXTERNAL else participant.region,
+        participant.namespace,
+        participant.node,
+        "default" if kind is EndpointKind.POD else "",
+        intent.labels(role, participant.region) if role and intent else {},
+        ipv6_address=participant.ipv6_address,
+    )
+
+
+def _explain_directions(flow: ObservedFlow, decision: Decision) -> Iterator[str]:
+    """Explain the first direction that denies the flow, or both if it is allowed."""
+    ends = (("egress", flow.source, decision.egress), ("ingress", flow.target, decision.ingress))
+    for direction, participant, end in ends:
+        if decision.allowed or not end.allowed:
+            yield f"{direction}: {_explain_decider(end, participant.region)}"
+            if not decision.allowed:
+                return
+
+
+def _explain_decider(end: DirectionDecision, region: str) -> str:
+    template = _DEFAULT_REASONS.get(end.decider)
+    if template is not None:
+        return template.format(region=region or "no region")
+    if end.decider.startswith("tier/"):
+        return f"no rule of {region} allows it ({end.decider})"
+    if end.decider.startswith("profile/"):
+        return f"no policy of {region} selects it"
+    return f"rule {end.decider} of {region}"

@@ -1,0 +1,297 @@
+"""Run all lint checks on a set of manifests: schema, API validation, dead rules and unintended effects."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from difflib import get_close_matches
+from typing import Any
+
+from meshproof.analysis.policy.decide import dead_rules
+from meshproof.analysis.policy.field_path import FieldIssue, FieldPath, format_field_path
+from meshproof.analysis.policy.identity import CLUSTER
+from meshproof.analysis.policy.lint import calico, cilium, cluster_network_policy, kubernetes
+from meshproof.analysis.policy.lint.cluster_names import expand_cluster_names
+from meshproof.analysis.policy.lint.effects import UnintendedEffect, find_unintended_effects
+from meshproof.analysis.policy.lint.findings import LintFinding, LintLevel, create_finding
+from meshproof.analysis.policy.lint.hints import suggest_selector
+from meshproof.analysis.policy.lint.inventory import PodInventory
+from meshproof.analysis.policy.lint.manifests import PolicyManifest
+from meshproof.analysis.policy.lint.validators import is_dns_subdomain
+from meshproof.analysis.policy.model import TIERED_KINDS, DeadRule, Direction, Engine, Policy, PolicyKind, World
+from meshproof.analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, ENFORCED, ApiObject, world_from
+from meshproof.analysis.policy.schema import KINDS, validate_fields
+from meshproof.model.formatting import format_list
+
+_GROUPS = {version.rpartition("/")[0] for version, _ in KINDS}
+_KINDS = {kind for _, kind in KINDS}
+_FORMER_GROUPS = {"", "extensions"}
+"""API groups that NetworkPolicy used to be in or is mistakenly put in. Other groups may define unrelated kinds."""
+
+_CALICO_KINDS = (PolicyKind.GLOBAL_NETWORK_POLICY, PolicyKind.NETWORK_POLICY)
+_REPORTED_PER_OBJECT = {"direction-not-in-types", "staged-not-enforced"}
+"""Dead rule reasons that the per-object checks already report."""
+
+_RULE_PATH = re.compile(r"(?P<policy>[a-z]+/[^\s,]+?)/(?P<section>(?:in|e)gress(?:Deny)?)/(?P<number>\d+)")
+"""A rule path in an explanation, such as "gnp/name/ingress/0"."""
+
+_DENY_ONLY_REMEDY = "Selected pods are in default deny: add a rule that allows the remaining traffic."
+
+_DIRECTION_PHRASES = {
+    (Direction.INGRESS,): ("ingress", "accept"),
+    (Direction.EGRESS,): ("egress", "open"),
+    (Direction.INGRESS, Direction.EGRESS): ("ingress and egress", "accept or open"),
+}
+
+
+@dataclass(frozen=True)
+class LintResult:
+    """The result of a lint run.
+
+    Attributes:
+        objects: number of objects checked.
+        skipped: number of objects of other kinds, which were skipped.
+    """
+
+    findings: tuple[LintFinding, ...]
+    objects: int
+    skipped: int = 0
+
+    def count(self, level: LintLevel) -> int:
+        """Return the number of findings of a severity."""
+        return sum(each.level is level for each in self.findings)
+
+
+def lint(parsed: Iterable[PolicyManifest | LintFinding], inventory: PodInventory | None = None) -> LintResult:
+    """Lint manifests and return the findings sorted by file and line.
+
+    Args:
+        parsed: output of `read_manifests`. An object with a repeated name is assigned to another cluster.
+        inventory: existing pods. Without it, the checks that depend on endpoints are skipped.
+    """
+    findings: list[LintFinding] = []
+    valid: list[PolicyManifest] = []
+    objects = skipped = 0
+    for each in parsed:
+        if isinstance(each, LintFinding):
+            findings.append(each)
+            continue
+        object_findings = list(_check_object(each))
+        findings += object_findings
+        known = _version(each) in KINDS
+        objects += known
+        skipped += not known
+        if known and not any(_prevents_analysis(each, item.check) for item in object_findings):
+            valid.append(each)
+    findings += dict.fromkeys(_check_rules(valid, inventory or PodInventory()))
+    order = {level: number for number, level in enumerate(LintLevel)}
+    return LintResult(
+        tuple(sorted(findings, key=lambda each: (each.file, each.line, order[each.level]))), objects, skipped
+    )
+
+
+def _prevents_analysis(manifest: PolicyManifest, check: str) -> bool:
+    """Later checks rely on valid types. The tiered kinds consist of one-of fields, so they need known names too."""
+    return check == "invalid" or (check == "unknown-field" and manifest.object.policy_kind in TIERED_KINDS)
+
+
+def _version(manifest: PolicyManifest) -> tuple[str, str]:
+    return str(manifest.document.get("apiVersion") or ""), str(manifest.document.get("kind") or "")
+
+
+def _check_object(manifest: PolicyManifest) -> Iterator[LintFinding]:
+    version, kind = _version(manifest)
+    for path in manifest.duplicates:
+        message = f"duplicate field {format_field_path(path)}; only the last value is used"
+        yield _to_finding(manifest, FieldIssue(path, message, check="repeated-field"))
+    if (version, kind) not in KINDS:
+        if version or kind or {"metadata", "spec"} & manifest.document.keys():  # else not a Kubernetes manifest
+            yield from (_to_finding(manifest, each) for each in _check_api_version(version, kind))
+        return
+    issues = list(validate_fields(manifest.document))
+    if not any(_prevents_analysis(manifest, each.check) for each in issues):
+        issues += _check_spec(manifest.document, manifest.object)
+    yield from (_to_finding(manifest, each) for each in issues)
+
+
+def _check_api_version(version: str, kind: str) -> Iterator[FieldIssue]:
+    """Report a missing or misspelled apiVersion or kind; ignore unrelated kinds."""
+    if not version or not kind:
+        missing = format_list([name for name, value in (("apiVersion", version), ("kind", kind)) if not value])
+        versions = sorted(each for each, name in KINDS if name == kind)
+        hint = f"for {kind}: {' or '.join(versions)}" if versions else ""
+        yield FieldIssue((), f"the object is missing {missing}", hint, "no-object")
+        return
+    group = version.rpartition("/")[0]
+    if kind in _KINDS and (group in _FORMER_GROUPS or get_close_matches(group, _GROUPS, 1, cutoff=0.7)):
+        closest = get_close_matches(version, [each for each, name in KINDS if name == kind], 1, cutoff=0)
+        yield FieldIssue(("apiVersion",), f"{version} has no kind {kind}", f"use {closest[0]!r}", "unknown-version")
+    elif closest := get_close_matches(kind, [name for each, name in KINDS if each == version], 1, cutoff=0.8):
+        yield FieldIssue(("kind",), f"{version} has no kind {kind}", f"use {closest[0]!r}", "unknown-version")
+
+
+def _check_spec(document: Mapping[str, Any], api_object: ApiObject) -> Iterator[FieldIssue]:
+    if not api_object.name and not api_object.metadata.get("generateName"):
+        yield FieldIssue(("metadata",), "the object has no name")
+    elif api_object.name and api_object.kind.endswith("Policy") and not is_dns_subdomain(api_object.name):
+        message = f"invalid name {api_object.name!r}: expected a DNS subdomain of up to 253 characters from a-z 0-9 - ."
+        yield FieldIssue(("metadata", "name"), message)
+    if api_object.policy_kind in TIERED_KINDS:
+        yield from cluster_network_policy.check_policy(api_object.spec, api_object.kind, api_object.name)
+    elif api_object.kind == "CiliumCIDRGroup":
+        yield from cilium.check_cidr_group(api_object.spec)
+    elif api_object.group == CILIUM_GROUP:
+        yield from cilium.check_policy(document, clusterwide="Clusterwide" in api_object.kind)
+    elif api_object.group in CALICO_GROUPS and api_object.kind.endswith("NetworkPolicy"):
+        yield from calico.check_policy(api_object.spec, api_object.kind)
+    elif api_object.group in CALICO_GROUPS:
+        yield from calico.check_addresses(api_object.spec)
+    elif api_object.kind == "NetworkPolicy":
+        yield from kubernetes.check_policy(api_object.spec)
+
+
+def _check_rules(manifests: list[PolicyManifest], inventory: PodInventory) -> Iterator[LintFinding]:
+    objects = list(_assign_clusters(manifests))
+    worlds = (
+        world_from(engine, members)
+        for engine, members in _group_by_engine([api_object for api_object, _ in objects]).items()
+    )
+    for world, other_cluster_specs in (variant for each in worlds for variant in expand_cluster_names(each)):
+        policies = {(policy.cluster, policy.path): policy for policy in world.policies}
+        by_source = {api_object.source: manifest for api_object, manifest in objects}
+        static = {(each.cluster, each.rule): each for each in dead_rules(world)}
+        with_pods = dead_rules(_with_inventory(world, inventory)) if inventory.endpoints else ()
+        current = {(each.cluster, each.rule): each for each in with_pods}
+        titles = {policy.path: by_source[policy.source].title for policy in world.policies}
+        for key, each in (current | static).items():
+            policy = _find_policy(key, policies)
+            if each.reason not in _REPORTED_PER_OBJECT and key not in other_cluster_specs:
+                yield _dead_rule_finding(each, policy, by_source[policy.source], titles)
+        for policy, issue in cluster_network_policy.check_enforcement(world):
+            yield _to_finding(by_source[policy.source], issue)
+        invalid = {key for key, each in static.items() if each.reason == "invalid"}
+        valid = tuple(each for each in world.policies if (each.cluster, each.path) not in invalid)
+        for effect in find_unintended_effects(replace(world, policies=valid), static):
+            yield from _effect_findings(effect, by_source[effect.policy.source])
+
+
+def _with_inventory(world: World, inventory: PodInventory) -> World:
+    return replace(
+        world,
+        endpoints=inventory.endpoints,
+        namespaces=inventory.namespaces,
+        service_accounts=inventory.service_accounts,
+    )
+
+
+def _assign_clusters(manifests: list[PolicyManifest]) -> Iterator[tuple[ApiObject, PolicyManifest]]:
+    """Assign objects to synthetic clusters so that names are unique in each."""
+    seen: Counter[tuple[object, ...]] = Counter()
+    for number, manifest in enumerate(manifests):
+        api_object = manifest.object
+        name = (api_object.group, api_object.kind, api_object.metadata.get("namespace"), api_object.name)
+        cluster = str(seen[name] or "")
+        seen[name] += 1
+        yield replace(api_object, cluster=cluster, source=str(number)), manifest
+
+
+def _group_by_engine(objects: list[ApiObject]) -> dict[Engine, list[ApiObject]]:
+    """Group objects by engine. Kubernetes policies join Calico's or Cilium's if only one of the two is present."""
+    native = {
+        Engine.CALICO: [each for each in objects if each.group in CALICO_GROUPS],
+        Engine.CILIUM: [each for each in objects if each.group == CILIUM_GROUP],
+    }
+    by_engine = {engine: members for engine, members in native.items() if members}
+    built_in = [each for each in objects if each.policy_kind in ENFORCED[Engine.KUBERNETES]]
+    if len(by_engine) == 1:
+        (members,) = by_engine.values()
+        members += built_in
+    elif built_in:
+        # Only Cilium interprets its cluster label.
+        meshed = any(CLUSTER in str(each.spec) for each in built_in)
+        by_engine.setdefault(Engine.CILIUM if meshed else Engine.KUBERNETES, []).extend(built_in)
+    return by_engine
+
+
+def _find_policy(rule: tuple[str, str], policies: Mapping[tuple[str, str], Policy]) -> Policy:
+    """Return the policy that contains the rule given as (cluster, path)."""
+    cluster, path = rule
+    while (cluster, path) not in policies:
+        path = path.rpartition("/")[0]
+    return policies[cluster, path]
+
+
+def _dead_rule_finding(
+    dead: DeadRule, policy: Policy, manifest: PolicyManifest, titles: Mapping[str, str]
+) -> LintFinding:
+    path = _field_path(dead.rule[len(policy.path) :], manifest.document)
+    if path[-1:] == () or not isinstance(path[-1], int) or path[-2] == "specs":
+        return _to_finding(manifest, FieldIssue(path, dead.explanation, check=dead.reason))
+    rule: Any = manifest.document
+    for part in path:
+        rule = rule[part]
+    remedy = suggest_selector(rule or {}, policy.namespace) if dead.reason == "unsatisfiable-selector" else ""
+    # Drop the prefix so that source and destination findings with the same cause are grouped.
+    message = dead.explanation.rpartition(" selector is unsatisfiable: ")[2]
+
+    def format_rule(rule: re.Match[str]) -> str:
+        """Format a rule path with a 1-based index, naming the policy if it is a different one."""
+        owner = "" if rule["policy"] == policy.path else f" of {titles.get(rule['policy'], rule['policy'])}"
+        return f"{rule['section']} rule {int(rule['number']) + 1}{owner}"
+
+    result = _to_finding(manifest, FieldIssue(path, _RULE_PATH.sub(format_rule, message), remedy, dead.reason))
+    return replace(result, location=f"{path[-2]} rule {path[-1] + 1}")
+
+
+def _field_path(suffix: str, document: Mapping[str, Any]) -> FieldPath:
+    """Convert the suffix of a rule path, such as "/specs/1/ingress/0", to a field path in the document."""
+    path: list[str | int] = [int(part) if part.isdecimal() else part for part in suffix.split("/")[1:]]
+    if path[:1] != ["specs"]:
+        return ("spec", *path) if document.get("spec") else ("specs", 0, *path)
+    return ("specs", int(path[1]) - bool(document.get("spec")), *path[2:])
+
+
+def _effect_findings(effect: UnintendedEffect, manifest: PolicyManifest) -> Iterator[LintFinding]:
+    if effect.denied:
+        directions, verbs = _DIRECTION_PHRASES[effect.denied]
+        dns = " DNS is blocked too." if Direction.EGRESS in effect.denied else ""
+        qualifier = ", not only the traffic that its rules match" if effect.deny_only else ""
+        issue = FieldIssue(
+            (),
+            f"the policy effectively denies all {directions}{qualifier}",
+            _DENY_ONLY_REMEDY if effect.deny_only else _missing_rules_remedy(effect),
+            "denies-everything",
+            f"The selected pods cannot {verbs} new connections.{dns}",
+        )
+        yield _to_finding(manifest, issue)
+    elif effect.dns_blocked:
+        issue = FieldIssue(
+            ("spec", "egress"),
+            "DNS is blocked",
+            "Add an egress rule that allows UDP and TCP port 53 to kube-dns.",
+            "dns-blocked",
+            "The selected pods can open connections but cannot resolve names.",
+        )
+        yield _to_finding(manifest, issue)
+
+
+def _missing_rules_remedy(effect: UnintendedEffect) -> str:
+    """Name the rules that are still missing once the selectors are fixed."""
+    if Direction.EGRESS in effect.denied and effect.dns_rule_missing:
+        remedy = (
+            "Fixing the rules is not enough: add a rule for DNS (UDP and TCP 53 to kube-dns), and rules for "
+            "same-region pods and clients if they need access."
+        )
+    else:
+        remedy = "Fixing the rules may not be enough: add rules for same-region pods and clients if they need access."
+    if effect.policy.kind in _CALICO_KINDS:
+        remedy += " Calico matches pods in other clusters only through federation or a labelled GlobalNetworkSet."
+    return remedy
+
+
+def _to_finding(manifest: PolicyManifest, issue: FieldIssue) -> LintFinding:
+    line = manifest.line(*issue.path)
+    result = create_finding(issue.check, manifest.file, line, manifest.title, issue.message)
+    return replace(result, location=format_field_path(issue.path), detail=issue.detail, remedy=issue.remedy)

@@ -1,0 +1,104 @@
+"""Collect the rule chains of a pod for any policy engine, and the features that they do not model."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from meshproof.analysis.policy.calico.evaluation import CalicoEngine
+from meshproof.analysis.policy.cilium.evaluation import CiliumEngine
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.field_path import format_field_path
+from meshproof.analysis.policy.kubernetes.network_policy import KubernetesEngine
+from meshproof.analysis.policy.lint import calico, cilium
+from meshproof.analysis.policy.model import TIERED_KINDS, Direction, Endpoint, EndpointKind, Policy, PolicyKind, World
+from meshproof.analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
+from meshproof.analysis.policy.remainder.calico import calico_chains
+from meshproof.analysis.policy.remainder.flows import RuleChain
+from meshproof.analysis.policy.settings import describe_unknown_settings, why_unenforced
+from meshproof.analysis.policy.unmodelled import subject_may_select, unmodelled_fields, unmodelled_policies
+
+
+def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[RuleChain, ...]:
+    """Return the chains of a pod in one direction; none for a hostNetwork pod, or without enforcement."""
+    world, engine = evaluator.world, evaluator.engine
+    if pod.kind is not EndpointKind.POD or why_unenforced(world, pod):
+        return ()
+    if isinstance(engine, CalicoEngine):
+        return tuple(calico_chains(world, engine.view(pod.cluster), pod, direction))
+    if isinstance(engine, CiliumEngine):
+        return tuple(cilium_chains(world, engine, pod, direction))
+    return tuple(kubernetes_chains(world, engine, pod, direction))
+
+
+def describe_unmodelled(
+    evaluator: Evaluator, pod: Endpoint, direction: Direction, chains: tuple[RuleChain, ...]
+) -> Iterator[str]:
+    """Describe each kind, field or value that `chains` omit and that may affect the pod."""
+    world, engine = evaluator.world, evaluator.engine
+    yield from (f"{each} {each.reason}" for each in unmodelled_policies(world, pod, direction))
+    if isinstance(engine, KubernetesEngine):
+        yield from engine.cluster_policies.describe_ties(pod, direction)
+    refused = _unparsed(evaluator, pod)
+    rules = [match.rule for chain in chains for match in chain.matches]
+    yield from describe_unknown_settings(world, pod)
+    for policy in world.policies:
+        in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
+        if not in_scope or policy.kind is PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
+            continue
+        yield from (f"{policy.path} cannot be evaluated: {reason}" for each, reason in refused if each is policy)
+        applies = any(rule.startswith(f"{policy.path}/") for rule in rules)
+        if policy.kind in TIERED_KINDS:  # its rules vanish if all their peers are unknown
+            applies = subject_may_select(policy.specs[0], world, pod)
+        if (error := find_validation_error(world, policy)) and _may_apply(world, policy, pod, direction):
+            yield f"{policy.path} may not be enforced: {error}"
+        for path in unmodelled_fields(policy):
+            # A field outside the rules may change which pods the policy selects.
+            section = str(path[0]).removesuffix("Deny")
+            if section not in ("ingress", "egress") or (applies and section == direction.value):
+                yield f"the field {format_field_path(path)} of {policy.path} is not modelled"
+
+
+def describe_rejected(world: World, pod: Endpoint, direction: Direction) -> Iterator[str]:
+    """Describe a pod's rejected policies. An agent keeps the last version that it accepted, which cannot be read."""
+    for policy in world.rejected:
+        if policy.cluster == pod.cluster and _may_apply(world, policy, pod, direction):
+            yield f"{policy.path} was rejected, and an earlier version may be in force: {policy.rejection}"
+
+
+def _may_apply(world: World, policy: Policy, pod: Endpoint, direction: Direction) -> bool:
+    """Return whether a policy has rules for a pod or isolates it, or cannot be parsed to tell."""
+    evaluator = Evaluator(replace(world, policies=(policy,), endpoints=(pod,)))
+    return policy.namespace in ("", pod.namespace) and (
+        bool(_unparsed(evaluator, pod))
+        or any(
+            chain.drops or any(match.rule.startswith(policy.path) for match in chain.matches)
+            for chain in build_chains(evaluator, pod, direction)
+        )
+    )
+
+
+def _unparsed(evaluator: Evaluator, pod: Endpoint) -> Sequence[tuple[Policy, str]]:
+    engine = evaluator.engine
+    return engine.view(pod.cluster).invalid_policies if isinstance(engine, CalicoEngine) else engine.invalid_policies
+
+
+def find_validation_error(world: World, policy: Policy) -> str:
+    """Return an error for which Felix or the Cilium agent ignores a policy that the API server has stored, or ""."""
+    match policy.kind:
+        case PolicyKind.CILIUM_NETWORK_POLICY | PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY:
+            if world.options_of(policy.cluster).settings.get("enable-l7-proxy") == "false" and _has_l7_rules(policy):
+                return "it has L7 rules, and Cilium runs with enable-l7-proxy=false"
+            issues = cilium.check_policy({"specs": policy.specs}, clusterwide=not policy.namespace)
+        case PolicyKind.NETWORK_POLICY | PolicyKind.GLOBAL_NETWORK_POLICY:
+            issues = calico.check_policy(
+                policy.specs[0], "NetworkPolicy" if policy.namespace else "GlobalNetworkPolicy"
+            )
+        case _:
+            return ""
+    return next((issue.message for issue in issues if issue.check == "invalid"), "")
+
+
+def _has_l7_rules(policy: Policy) -> bool:
+    rules = (rule or {} for spec in policy.specs for each in Direction for rule in spec.get(each.value) or ())
+    return any(ports.get("rules") for rule in rules for ports in rule.get("toPorts") or ())

@@ -1,0 +1,97 @@
+"""Evaluate Calico selectors over many objects with an inverted label index.
+
+Sets of objects are integer bitsets, so each selector operator is a single bitwise operation.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import reduce
+from operator import and_, or_
+
+from meshproof.analysis.policy.selectors.terms import (
+    And,
+    Comparison,
+    Equal,
+    Has,
+    In,
+    Labels,
+    Not,
+    NotEqual,
+    NotIn,
+    Or,
+    Selector,
+)
+
+
+class LabelIndex:
+    """An index of label sets. Bit N of a result refers to the Nth object."""
+
+    def __init__(self, objects: Sequence[Labels]) -> None:
+        self.universe = (1 << len(objects)) - 1
+        members: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+        for position, labels in enumerate(objects):
+            for pair in labels.items():
+                members[pair].append(position)
+        self._by_value: defaultdict[str, dict[str, int]] = defaultdict(dict)
+        for (key, value), positions in members.items():
+            self._by_value[key][value] = to_bitset(positions)
+        self._by_key = {key: reduce(or_, values.values()) for key, values in self._by_value.items()}
+        self._cache: dict[Selector, int] = {}
+
+    def select(self, selector: Selector) -> int:
+        """Return the bitset of matching objects."""
+        if selector not in self._cache:
+            self._cache[selector] = self._evaluate(selector)
+        return self._cache[selector]
+
+    def _evaluate(self, selector: Selector) -> int:
+        match selector:
+            case Has(key):
+                return self._by_key.get(key, 0)
+            case Equal(key, operand):
+                return self.values(key).get(operand, 0)
+            case NotEqual(key, operand):
+                return self.universe & ~self.values(key).get(operand, 0)
+            case In(key, operands):
+                return self._any(key, operands)
+            case NotIn(key, operands):
+                return self.universe & ~self._any(key, operands)
+            case Comparison(key) as test:
+                return self._any(key, (value for value in self.values(key) if test.matches({key: value})))
+            case Not(term):
+                return self.universe & ~self.select(term)
+            case And(terms):
+                return reduce(and_, map(self.select, terms))
+            case Or(terms):
+                return reduce(or_, map(self.select, terms))
+        return self.universe
+
+    def values(self, key: str) -> Mapping[str, int]:
+        """Return the bitset of objects for each value of a label."""
+        return self._by_value.get(key, {})
+
+    def _any(self, key: str, operands: Iterable[str]) -> int:
+        values = self.values(key)
+        return reduce(or_, (values.get(operand, 0) for operand in operands), 0)
+
+
+def to_bitset(positions: Iterable[int]) -> int:
+    """Return the bitset with the given positions set."""
+    array = bytearray()
+    for position in positions:
+        byte = position >> 3
+        if byte >= len(array):
+            array.extend(bytes(byte + 1 - len(array)))
+        array[byte] |= 1 << (position & 7)
+    return int.from_bytes(array, "little")
+
+
+def bit_positions(members: int) -> Iterator[int]:
+    """Yield the positions in a bitset in ascending order."""
+    digits = f"{members:b}"[::-1]
+    position = digits.find("1")
+    while position >= 0:
+        yield position
+        position = digits.find("1", position + 1)

@@ -1,0 +1,200 @@
+"""Parse Calico selector expressions.
+
+The lexer is contextual because operators are not reserved words: `in == "x"` tests a label named `in`. Only spaces and
+tabs are whitespace, so the trailing newline of a folded YAML block is a syntax error.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any
+
+from lark import Lark, Token, Transformer, UnexpectedCharacters, UnexpectedInput, UnexpectedToken, v_args
+
+from meshproof.analysis.policy.selectors.terms import (
+    All,
+    And,
+    Contains,
+    EndsWith,
+    Equal,
+    Global,
+    Has,
+    In,
+    Not,
+    NotEqual,
+    NotIn,
+    Or,
+    Selector,
+    StartsWith,
+)
+
+_GRAMMAR = r"""
+?start: disjunction
+?disjunction: conjunction ("||" conjunction)*
+?conjunction: negated ("&&" negated)*
+?negated: BANG+ primary             -> negation
+        | primary
+?primary: "(" disjunction ")"
+        | ALL                       -> all_call
+        | GLOBAL                    -> global_call
+        | HAS NAME ")"              -> has
+        | NAME "==" TEXT            -> equal
+        | NAME "!=" TEXT            -> not_equal
+        | NAME CONTAINS TEXT        -> contains
+        | NAME STARTS_WITH TEXT     -> starts_with
+        | NAME ENDS_WITH TEXT       -> ends_with
+        | NAME IN items             -> in_set
+        | NAME NOT_IN items         -> not_in_set
+items: "{" (TEXT ("," TEXT)* ","?)? "}"
+
+BANG: "!"
+ALL.1: /all\([ \t]*\)/
+GLOBAL.1: /global\([ \t]*\)/
+HAS.1: /has\(/
+CONTAINS: /contains(?![A-Za-z0-9_.\/-])/
+STARTS_WITH: /starts[ \t]*with(?![A-Za-z0-9_.\/-])/
+ENDS_WITH: /ends[ \t]*with(?![A-Za-z0-9_.\/-])/
+IN: /in(?![A-Za-z0-9_.\/-])/
+NOT_IN: /not[ \t]*in(?![A-Za-z0-9_.\/-])/
+NAME: /[A-Za-z0-9_.\/-]{1,512}(?![A-Za-z0-9_.\/-])/
+TEXT: /'[^']*'|"[^"]*"/
+%ignore /[ \t]+/
+"""
+
+_TERMINAL_NAMES = {
+    "NAME": "a label key",
+    "TEXT": "a quoted string",
+    "HAS": "has(",
+    "ALL": "all()",
+    "GLOBAL": "global()",
+    "BANG": "!",
+    "EQUAL": "==",
+    "CONTAINS": "contains",
+    "STARTS_WITH": "starts with",
+    "ENDS_WITH": "ends with",
+    "IN": "in",
+    "NOT_IN": "not in",
+    "LPAR": "(",
+    "RPAR": ")",
+    "LBRACE": "{",
+    "RBRACE": "}",
+    "COMMA": ",",
+    "$END": "end of input",
+}
+"""Display names of terminals for error messages."""
+
+
+class SelectorError(ValueError):
+    """A selector has a syntax error.
+
+    Attributes:
+        column: the 1-based position of the error in `text`.
+        expected: the tokens that are valid there.
+    """
+
+    def __init__(self, text: str, column: int, expected: tuple[str, ...]) -> None:
+        self.text = text
+        self.column = column
+        self.expected = expected
+        found = repr(text[column - 1]) if column <= len(text) else "end of input"
+        super().__init__(
+            f"invalid selector {text!r} at column {column}: found {found}, expected {' or '.join(expected)}"
+        )
+
+
+@lru_cache(maxsize=16384)
+def parse_selector(text: str) -> Selector:
+    """Parse a selector. An empty or blank text is equivalent to `all()`.
+
+    Raises:
+        SelectorError: the syntax is invalid.
+    """
+    if not text.strip(" \t"):
+        return All()
+    try:
+        selector: Selector = _parser().parse(text)  # type: ignore[assignment]  # the transformer makes a Selector
+    except UnexpectedInput as error:
+        raise SelectorError(text, _error_column(error, text), _expected(error)) from error
+    return selector
+
+
+def _error_column(error: UnexpectedInput, text: str) -> int:
+    at_end = isinstance(error, UnexpectedToken) and error.token.type == "$END"
+    return len(text) + 1 if at_end or error.pos_in_stream is None else error.pos_in_stream + 1
+
+
+def _expected(error: UnexpectedInput) -> tuple[str, ...]:
+    names: set[str] = set()
+    if isinstance(error, UnexpectedCharacters):
+        names = set(error.allowed or ())
+    elif isinstance(error, UnexpectedToken):
+        names = set(error.accepts or error.expected)
+    return tuple(sorted({_terminal_name(name) for name in names - {"__IGNORE_0"}}))
+
+
+@lru_cache(maxsize=1)
+def _parser() -> Lark:
+    return Lark(_GRAMMAR, parser="lalr", transformer=_SelectorBuilder())
+
+
+def _terminal_name(name: str) -> str:
+    """Return the display name of a terminal; for Lark's anonymous terminals, the pattern."""
+    if name in _TERMINAL_NAMES:
+        return _TERMINAL_NAMES[name]
+    return next(str(each.pattern.value) for each in _parser().terminals if each.name == name)
+
+
+@v_args(inline=True)
+class _SelectorBuilder(Transformer):  # type: ignore[type-arg]
+    """Builds `Selector` nodes from grammar rules."""
+
+    def TEXT(self, token: Token) -> str:  # noqa: N802  lark calls it by the terminal's name
+        return str(token)[1:-1]
+
+    def NAME(self, token: Token) -> str:  # noqa: N802
+        return str(token)
+
+    def items(self, *items: str) -> frozenset[str]:
+        return frozenset(items)
+
+    def disjunction(self, *terms: Selector) -> Selector:
+        return Or(terms)
+
+    def conjunction(self, *terms: Selector) -> Selector:
+        return And(terms)
+
+    def negation(self, *parts: Any) -> Selector:
+        """Cancel pairs of `!`, as Calico's parser does."""
+        *bangs, term = parts
+        selector: Selector = term
+        return Not(selector) if len(bangs) % 2 else selector
+
+    def all_call(self, token: Token) -> Selector:
+        return All()
+
+    def global_call(self, token: Token) -> Selector:
+        return Global()
+
+    def has(self, token: Token, key: str) -> Selector:
+        return Has(key)
+
+    def equal(self, key: str, text: str) -> Selector:
+        return Equal(key, text)
+
+    def not_equal(self, key: str, text: str) -> Selector:
+        return NotEqual(key, text)
+
+    def contains(self, key: str, token: Token, text: str) -> Selector:
+        return Contains(key, text)
+
+    def starts_with(self, key: str, token: Token, text: str) -> Selector:
+        return StartsWith(key, text)
+
+    def ends_with(self, key: str, token: Token, text: str) -> Selector:
+        return EndsWith(key, text)
+
+    def in_set(self, key: str, token: Token, items: frozenset[str]) -> Selector:
+        return In(key, items)
+
+    def not_in_set(self, key: str, token: Token, items: frozenset[str]) -> Selector:
+        return NotIn(key, items)

@@ -1,0 +1,136 @@
+"""Interpret the settings of policy engines: those that the evaluator models, and those that leave a result uncertain.
+
+A setting's key has the suffix "@SCOPE" if it applies only to some nodes or to a namespace.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from meshproof.analysis.policy.label_filter import TOPOLOGY_LABELS, is_identity_label
+from meshproof.analysis.policy.model import Direction, Endpoint, Engine, EngineOptions, PolicyKind, World
+
+DELEGATED_VERIFICATION = "config.cilium.io/delegate-source-ip-verification"
+"""A namespace annotation that lets its pods turn off Cilium's check of their source address."""
+
+CILIUM_SWITCHES = {
+    PolicyKind.KUBERNETES_NETWORK_POLICY: "enable-k8s-networkpolicy",
+    PolicyKind.CILIUM_NETWORK_POLICY: "enable-cilium-network-policy",
+    PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY: "enable-cilium-clusterwide-network-policy",
+    PolicyKind.CLUSTER_NETWORK_POLICY: "enable-k8s-cluster-network-policy",
+}
+"""The setting that turns each kind on. Only the last is off by default."""
+
+CILIUM_SETTINGS = (
+    *("enable-policy", "policy-audit-mode", "policy-default-local-cluster", "policy-cidr-match-mode"),
+    *("allow-localhost", "enable-host-firewall", "enable-sctp", "enable-l7-proxy", "enable-source-ip-verification"),
+    *("labels", "label-prefix-file", *CILIUM_SWITCHES.values()),
+)
+FELIX_SETTINGS = (
+    *("defaultEndpointToHostAction", "workloadSourceSpoofing", "bpfEnforceRPF", "chainInsertMode"),
+    *("allowIPIPPacketsFromWorkloads", "allowVXLANPacketsFromWorkloads"),
+)
+
+_SPOOFING = "a pod may use the source address of another"
+_BYPASSES = {
+    ("workloadSourceSpoofing", "any"): f"with the annotation allowedSourcePrefixes, {_SPOOFING}",
+    ("bpfEnforceRPF", "disabled"): _SPOOFING,
+    ("allowIPIPPacketsFromWorkloads", "true"): f"inside a tunnel, {_SPOOFING}",
+    ("allowVXLANPacketsFromWorkloads", "true"): f"inside a tunnel, {_SPOOFING}",
+    ("enable-source-ip-verification", "false"): _SPOOFING,
+    (DELEGATED_VERIFICATION, "true"): f"with an annotation, {_SPOOFING}",
+}
+"""The effect on ingress policy, by key and normalized value."""
+
+_BOOLEANS = {"1": "true", "t": "true", "0": "false", "f": "false"}
+_DEFAULTS = {"enable-policy": "default", "policy-audit-mode": "false", "enable-source-ip-verification": "true"}
+_CIDR_MATCH_MODES = {"nodes", "pods"}
+
+
+def read_options(settings: Mapping[str, str], common: EngineOptions) -> EngineOptions:
+    """Return the options of a cluster with these settings. `common` has the mesh-wide ones."""
+    values = {key: _normalize(value) for key, value in settings.items()}
+    version = _version(settings)
+    local_by_default = values.get("policy-default-local-cluster") or str(not version or version >= (1, 19)).lower()
+    return replace(
+        common,
+        default_endpoint_to_host_action=(
+            settings.get("defaultEndpointToHostAction") or common.default_endpoint_to_host_action
+        ),
+        default_local_cluster=local_by_default == "true",
+        enforcement_mode=values.get("enable-policy") or common.enforcement_mode,
+        allow_localhost=values.get("allow-localhost") or common.allow_localhost,
+        cidr_match_mode=",".join(re.findall(r"\w+", values.get("policy-cidr-match-mode", ""))),
+        label_filter=settings["labels"] if _is_valid_filter(settings.get("labels")) else "",
+        settings=values,
+    )
+
+
+def why_unenforced(world: World, pod: Endpoint) -> str:
+    """Return the setting with which Cilium lets all traffic of a pod pass, or ""."""
+    options = world.options_of(pod.cluster)
+    if options.enforcement_mode == "never":
+        return "Cilium runs with enable-policy=never"
+    if options.settings.get("policy-audit-mode") == "true":
+        return "Cilium runs with policy-audit-mode=true, and only logs what it would deny"
+    return "the pod's endpoint has PolicyAuditMode enabled" if pod.audited else ""
+
+
+def describe_bypasses(world: World, pod: Endpoint, direction: Direction) -> Iterator[str]:
+    """Describe the ways in which traffic of a pod may pass although the rules deny it."""
+    for network in pod.other_networks:
+        yield f"{pod.namespace}/{pod.name} is attached to the network {network}, to which these policies do not apply"
+    for key, value in world.options_of(pod.cluster).settings.items():
+        name, _, scope = key.partition("@")
+        setting = f"{name}={value}" + (f" in {scope}" if scope else "")
+        if (name, value) in _BYPASSES and direction is Direction.INGRESS:
+            yield f"{setting}: {_BYPASSES[name, value]}"
+        elif (name, value) == ("chainInsertMode", "append"):
+            yield f"{setting}: other iptables rules can accept traffic before Calico's"
+
+
+def describe_unknown_settings(world: World, pod: Endpoint) -> Iterator[str]:
+    """Describe the settings of Cilium that may change the meaning of a pod's rules in a way that is not modelled."""
+    if world.engine is not Engine.CILIUM:
+        return
+    options = world.options_of(pod.cluster)
+    settings = options.settings
+    unknown = {
+        "enable-policy": options.enforcement_mode not in ("default", "always", "never"),
+        "policy-cidr-match-mode": set(options.cidr_match_mode.split(",")) - {"", *_CIDR_MATCH_MODES},
+        "labels": settings.get("labels") and not options.label_filter,
+        "label-prefix-file": settings.get("label-prefix-file"),
+    }
+    yield from (
+        f"the setting {key}={settings[key]} is not modelled" for key, is_unknown in unknown.items() if is_unknown
+    )
+    for key, value in settings.items():
+        name, _, scope = key.partition("@")
+        if scope and name in CILIUM_SETTINGS and value != settings.get(name, _DEFAULTS.get(name)):
+            yield f"{scope} overrides cilium-config with {name}={value}"
+    if _version(settings) < (1, 19):
+        for policy in (each for each in world.policies if each.cluster == pod.cluster):
+            if policy.namespace in ("", pod.namespace) and TOPOLOGY_LABELS in str(policy.specs):
+                yield f"{policy.path} uses {TOPOLOGY_LABELS} labels, which only some releases before 1.19 can match"
+
+
+def _normalize(value: str) -> str:
+    """Both engines ignore case, and accept several spellings of a boolean."""
+    text = value.strip().lower()
+    return _BOOLEANS.get(text, text)
+
+
+def _version(settings: Mapping[str, str]) -> tuple[int, ...]:
+    """Return Cilium's (major, minor), or () if it is unknown."""
+    match = re.match(r"v?(\d+)\.(\d+)", settings.get("version", ""))
+    return tuple(map(int, match.groups())) if match else ()
+
+
+def _is_valid_filter(setting: str | None) -> bool:
+    try:
+        is_identity_label("", setting or "")
+    except re.error:
+        return False
+    return bool(setting)

@@ -1,0 +1,124 @@
+"""Name the fewest nodes, links and directions that explain the failing cells of a matrix of node pairs.
+
+The patterns are those of Pingmesh (Guo et al., SIGCOMM 2015): a row or a column is a node, a block is a pair of
+regions. Minimum set cover is NP-hard, so places are chosen greedily.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from meshproof.model.facts import NodePair
+from meshproof.model.formatting import qualify_name
+from meshproof.model.statistics import binomial_tail
+
+SIGNIFICANCE = 0.001
+"""The probability that a matrix within its limit yields any place. It is divided among the candidates (Bonferroni)."""
+
+MIN_HIT_RATIO = 0.7
+"""The share of a place's cells that must fail. It is below 1 because a sample can miss an intermittent fault."""
+
+Cells = Mapping[NodePair, tuple[int, int]]
+"""(failures, trials) by node pair."""
+
+
+@dataclass(frozen=True)
+class Place:
+    """A node ("NODE"), a direction ("A -> B") or a link ("A <-> B"); an end is a node, a region or a set of them.
+
+    Attributes:
+        pairs: the failing cells that it explains, and no earlier place does.
+        failures: the sum over all its cells that no earlier place explains, as is `trials`.
+    """
+
+    name: str
+    pairs: tuple[NodePair, ...]
+    failures: int
+    trials: int
+
+
+def count_cells(counts: Iterable[tuple[NodePair, int, int]]) -> Cells:
+    """Add up (pair, failures, trials). Pairs without a trial are left out."""
+    cells: dict[NodePair, tuple[int, int]] = {}
+    for pair, failures, trials in counts:
+        if trials:
+            before = cells.get(pair, (0, 0))
+            cells[pair] = before[0] + failures, before[1] + trials
+    return cells
+
+
+def localize(cells: Cells, limit: float = 0.0, *, directed: bool = True) -> list[Place]:
+    """Return the places whose failure rate significantly exceeds `limit`, the one that explains most first.
+
+    Args:
+        cells: the observations. Pairs that were not observed count neither for nor against a place.
+        limit: the tolerated rate. With 0 and `directed`, every failure is explained.
+        directed: False for round trips, which do not show the direction of a fault.
+    """
+    failing = {pair for pair, (failures, trials) in cells.items() if failures > limit * trials}
+    if not failing:
+        return []
+    members: defaultdict[tuple[int, str], list[NodePair]] = defaultdict(list)
+    for pair in cells:
+        for rank, name in enumerate(_places(pair, directed=directed)):
+            if name:
+                members[rank // 2, name].append(pair)
+    unexplained = set(failing)
+
+    def cost(key: tuple[int, str]) -> int:
+        return sum((pair not in failing) - (pair in unexplained) for pair in members[key])
+
+    queue = sorted(
+        (cost(key), len(pairs), key)
+        for key, pairs in members.items()
+        if key[0] == 0 or sum(pair in failing for pair in pairs) >= MIN_HIT_RATIO * len(pairs)
+    )
+    places = []
+    while queue and unexplained:
+        queued, size, key = heapq.heappop(queue)
+        if (current := cost(key)) > queued:
+            heapq.heappush(queue, (current, size, key))
+            continue
+        remaining = [cells[pair] for pair in members[key] if pair in unexplained or pair not in failing]
+        failures, trials = sum(cell[0] for cell in remaining), sum(cell[1] for cell in remaining)
+        if current < 0 and binomial_tail(failures, trials, limit) < SIGNIFICANCE / len(members):
+            places.append(Place(key[1], tuple(pair for pair in members[key] if pair in unexplained), failures, trials))
+            unexplained.difference_update(members[key])
+    return places
+
+
+def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
+    """Localize round trips whose outcome can depend on the end that connects, as with NAT or a stateful firewall.
+
+    Links and nodes come first. A direction, from the client to the server, explains what fails in only one.
+    """
+    places = localize(cells, limit, directed=False)
+    explained = {pair for place in places for pair in place.pairs}
+    return places + localize({pair: cell for pair, cell in cells.items() if pair not in explained}, limit)
+
+
+def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
+    """Yield the names of the places that a pair crosses, or "". They come in twos, the most specific first."""
+    source, target = qualify_name(pair.source), qualify_name(pair.target)
+    here, there = pair.regions
+    remote = here != there
+
+    def link(a: str, b: str) -> str:
+        return " <-> ".join(sorted((a, b)))
+
+    def one_way(a: str, b: str, when: bool = True) -> str:
+        return f"{a} -> {b}" if directed and when else ""
+
+    yield from (one_way(source, target) or link(source, target), "")
+    yield from (link(source, target) if directed else "", "")
+    yield from (one_way(source, "any node"), one_way("any node", target))
+    yield from (source, target if target != source else "")
+    yield from (one_way(source, there), one_way(here, target))
+    yield from (f"{source} <-> {there}", f"{target} <-> {here}") if remote else ("", "")
+    yield from (one_way(here, there, remote), "")
+    yield from (link(here, there) if remote else f"within {here}", "")
+    yield from (one_way(here, "other regions", remote), one_way("other regions", there, remote))
+    yield from (f"{here} <-> other regions", f"{there} <-> other regions") if remote else ("", "")

@@ -1,0 +1,512 @@
+"""Verify pod-to-pod connectivity, source address preservation and hop counts (NET-POD-001 to 007).
+
+A failed probe is a violation only if the agents at both ends passed their positive control, a connection to their own
+listener before and after probing. Otherwise it is a gap.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from operator import itemgetter
+
+from meshproof.model.cidr import IpAddress
+from meshproof.model.facts import (
+    Inventory,
+    Probe,
+    ProbeOutcome,
+    ProbeProtocol,
+    ProbeScope,
+    ProbeSelection,
+    ReachabilityMatrix,
+    scope_of,
+)
+from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
+from meshproof.model.formatting import (
+    NodeKey,
+    describe_members,
+    format_list,
+    group_by_location,
+    pluralize,
+    qualify_name,
+)
+from meshproof.model.measurements import format_counts, format_durations, format_values
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.sampling import (
+    NodePair,
+    coverage_note,
+    format_share,
+    group_pairs,
+    required_pairs,
+)
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+DIRECT_PATH_TTL = 62
+"""The initial TTL of 64, decremented by the source and destination nodes."""
+
+MAX_FINDINGS = 20
+
+_Pair = tuple[int, int]
+
+
+def judge_between_clusters(plan: Plan, matrix: ReachabilityMatrix, protocol: ProbeProtocol) -> Verdict:
+    """Verify cross-cluster pod connectivity over one protocol (NET-POD-001 to 003)."""
+    view = _MatrixView(matrix)
+    tally = view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS)
+    directions = len(plan.ordered_pairs())
+    probed = {(view.regions[source], view.regions[target]) for source, target in tally.probes.pairs}
+    return conclude(
+        expected="pods of all clusters reach each other over "
+        f"{_PROTOCOL_LABELS[protocol]}, in all {directions} directions",
+        examined=len(tally.probes),
+        what=f"cross-cluster {protocol.value.upper()} probes{view.sample_note}",
+        measured=format_durations(tally.probes.rtt, "RTT"),
+        violations=view.violations(tally),
+        gaps=[
+            *view.inconclusive_gaps(tally),
+            *view.coverage_gaps(tally, plan),
+            *(
+                Finding(f"{a.name} -> {b.name}", f"{protocol.value.upper()} probes", "not probed")
+                for a, b in plan.ordered_pairs()
+                if (a.name, b.name) not in probed
+            ),
+        ],
+        warnings=view.retry_warnings(),
+    )
+
+
+def judge_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
+    """Verify pod connectivity between the nodes of each cluster (NET-POD-006)."""
+    expected = "pods on different nodes of one cluster reach each other over ICMP, TCP and UDP"
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
+        return not_applicable(expected, "every cluster has only one node")
+    view = _MatrixView(matrix)
+    tallies = [view.tally(protocol, ProbeScope.INSIDE_CLUSTER) for protocol in ProbeProtocol]
+    probed = {view.regions[source] for tally in tallies for source in set(tally.probes.source)}
+    return conclude(
+        expected=expected,
+        examined=sum(len(tally.probes) for tally in tallies),
+        what=f"intra-cluster probes{view.sample_note}",
+        measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
+        violations=[finding for tally in tallies for finding in view.violations(tally)],
+        gaps=[
+            *(finding for tally in tallies for finding in view.inconclusive_gaps(tally)),
+            *view.agent_gaps(),
+            *(finding for tally in tallies for finding in view.sampling_gaps(tally, plan)),
+            *(
+                Finding(f"cluster {region.name}", "probes between its nodes", "not probed")
+                for region in plan.regions
+                if region.node_count > 1 and region.name not in probed
+            ),
+        ],
+    )
+
+
+def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
+    """Verify that pods on every cross-cluster node pair connect over at least one protocol (NET-POD-005)."""
+    view = _MatrixView(matrix)
+    nodes = [(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
+    tallies = [view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
+    opened = frozenset[_Pair]().union(*(tally.probes.open_pairs for tally in tallies))
+    connected = {(nodes[source], nodes[target]) for source, target in opened}
+    failed = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.failed}
+    inconclusive = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.inconclusive}
+    broken = sorted(failed - connected)
+    inconclusive -= connected | failed
+    all_nodes = [(node.region, node.name) for node in inventory.nodes]
+    probed = {nodes[index] for index, endpoint in enumerate(matrix.endpoints) if not endpoint.on_host}
+    planned = {region.name for region in plan.regions}
+    planned_nodes = [node for node in all_nodes if node[0] in planned]
+    senders, attempted = [node for node in planned_nodes if node in probed], connected | failed | inconclusive
+    required = required_pairs(matrix.node_sample, senders, senders, attempted)
+    return conclude(
+        expected="pods on any two nodes of different clusters reach each other, control-plane nodes included",
+        examined=len(connected | failed),
+        what=f"ordered cross-cluster node pairs{coverage_note(attempted)}",
+        measured=format_counts(f"{source[0]} -> {target[0]}" for source, target in connected),
+        violations=_truncate(
+            [
+                Finding(
+                    f"{describe_members(sources, all_nodes, 'nodes')} "
+                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
+                    "at least one successful probe between their pods",
+                    "no probe succeeded over any protocol",
+                    view.underlay_hint({(a, b) for a in sources for b in targets}),
+                )
+                for sources, targets in group_pairs(matrix.node_sample, broken, attempted, itemgetter(0))
+            ],
+            "groups of node pairs",
+        ),
+        gaps=[
+            *gap_findings([*inventory.gaps, *matrix.gaps]),
+            *view.agent_gaps(),
+            *(
+                Finding(f"node {qualify_name(node)}", "a probe pod on the node", "no probe pod")
+                for node in planned_nodes
+                if node not in probed
+            ),
+            *(
+                Finding(
+                    f"{describe_members(sources, all_nodes, 'nodes')} "
+                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
+                    "a conclusive probe",
+                    "all probes were inconclusive",
+                )
+                for sources, targets in group_by_location(sorted(inconclusive))
+            ),
+            *_unprobed_nodes(
+                (pair for pair in required if pair[0][0] != pair[1][0] and pair not in attempted),
+                "one to every node of the other clusters, or to a sample of them",
+            ),
+        ],
+        warnings=view.sampling_warnings(),
+    )
+
+
+def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
+    """Verify that cross-cluster pod traffic is not subject to SNAT (NET-POD-004)."""
+    view = _MatrixView(matrix)
+    nodes: dict[IpAddress | None, str] = {
+        node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes
+    }
+    snat: dict[tuple[int, tuple[str, str]], None] = {}
+    for source, region, address in matrix.observed_sources:
+        sender = matrix.endpoints[source]
+        if address != sender.ip:
+            node_name = nodes.get(address)
+            is_own_node = node_name == qualify_name((sender.region, sender.node))
+            translated = "its node IP" if is_own_node else f"{address}" + (f" (node {node_name})" if node_name else "")
+            snat[source, (region, translated)] = None
+    return conclude(
+        expected="cross-cluster traffic keeps the pod IP as its source address",
+        examined=sum(matrix.observed_sources.values()),
+        what=f"source addresses of cross-cluster TCP and UDP probes{view.sample_note}",
+        measured=format_values((address for _, _, address in matrix.observed_sources), "listeners saw"),
+        violations=_truncate(
+            [
+                Finding(
+                    f"{view.describe(sources)} -> {region}",
+                    "the pod IP as source address",
+                    f"SNAT to {translated}",
+                    "the source cluster does not exempt the remote pod CIDR from masquerading"
+                    if "node" in translated
+                    else "a device on the path performs SNAT",
+                )
+                for sources, results in group_by_location(snat)
+                for region, translated in results
+            ],
+            "groups of source pods",
+        ),
+        gaps=[
+            *gap_findings(matrix.gaps),
+            *view.agent_gaps(),
+            *view.measurement_gaps(ProbeProtocol.TCP),
+            *view.measurement_gaps(ProbeProtocol.UDP),
+        ],
+    )
+
+
+def judge_tunnel_hops(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
+    """Verify that tunneled traffic takes as many hops between clusters as within one (NET-POD-007)."""
+    if plan.encapsulation is Encapsulation.NONE:
+        return not_applicable(
+            "pod traffic takes as many hops between clusters as within a cluster",
+            "cni.encapsulation is none: the routers of the underlay decrement the TTL",
+        )
+    view = _MatrixView(matrix)
+    local_ttls = Counter(ttl for _, _, ttl in _echo_replies(matrix, ProbeScope.INSIDE_CLUSTER))
+    baseline = local_ttls.most_common(1)[0][0] if local_ttls else DIRECT_PATH_TTL
+    replies = _echo_replies(matrix, ProbeScope.BETWEEN_CLUSTERS)
+    deviations = {(source, (target, ttl)): None for source, target, ttl in replies if ttl != baseline}
+    violations = []
+    for sources, results in group_by_location(deviations):
+        by_ttl: defaultdict[int, list[int]] = defaultdict(list)
+        for target, ttl in results:
+            by_ttl[ttl].append(target)
+        violations += [
+            Finding(
+                f"{view.describe(sources)} -> {view.describe(targets)}",
+                f"echo replies with TTL {baseline}, as within a cluster",
+                f"TTL {ttl}",
+                "extra hops: packets are routed through a gateway instead of a node-to-node tunnel"
+                if ttl < baseline
+                else "a device closer than the target pod replies on its behalf",
+            )
+            for ttl, targets in by_ttl.items()
+        ]
+    return conclude(
+        expected=f"cross-cluster echo replies have TTL {baseline}, as within a cluster",
+        examined=len(replies),
+        what=f"cross-cluster echo replies{view.sample_note}",
+        measured=f"TTL {baseline}",
+        violations=_truncate(violations, "groups of pod pairs"),
+        gaps=gap_findings(matrix.gaps) + view.agent_gaps() + view.measurement_gaps(ProbeProtocol.ICMP),
+    )
+
+
+def _echo_replies(matrix: ReachabilityMatrix, scope: ProbeScope) -> list[tuple[int, int, int]]:
+    """Return (source, target, TTL) for each ICMP echo reply."""
+    probes = matrix.select(scope, ProbeProtocol.ICMP)
+    rows = zip(probes.source, probes.target, probes.ttl, probes.outcome, strict=True)
+    return [
+        (source, target, ttl)
+        for source, target, ttl, outcome in rows
+        if outcome is ProbeOutcome.OPEN and ttl is not None
+    ]
+
+
+@dataclass(frozen=True)
+class _Tally:
+    """The probes of one protocol and scope, with the failures split into conclusive and inconclusive ones."""
+
+    protocol: ProbeProtocol
+    scope: ProbeScope
+    probes: ProbeSelection
+    failed: Sequence[Probe]
+    inconclusive: Sequence[Probe]
+
+
+_PROTOCOL_LABELS = {
+    ProbeProtocol.ICMP: "ICMP echo",
+    ProbeProtocol.TCP: "TCP on an arbitrary port",
+    ProbeProtocol.UDP: "UDP",
+}
+
+
+class _MatrixView:
+    """Queries on a reachability matrix that the judges share."""
+
+    def __init__(self, matrix: ReachabilityMatrix) -> None:
+        self._matrix = matrix
+        self.regions = [endpoint.region for endpoint in matrix.endpoints]
+        self._on_host = [endpoint.on_host for endpoint in matrix.endpoints]
+        healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
+        self._healthy = [index in healthy for index in range(len(matrix.endpoints))]
+
+    def is_conclusive(self, probe: Probe) -> bool:
+        """Return whether a failed probe is evidence about the network."""
+        return (
+            probe.outcome is not ProbeOutcome.INCONCLUSIVE
+            and self._healthy[probe.source]
+            and self._healthy[probe.target]
+        )
+
+    def tally(self, protocol: ProbeProtocol, scope: ProbeScope) -> _Tally:
+        probes = self._matrix.select(scope, protocol)
+        failed = [probe for probe in probes.lost if self.is_conclusive(probe)]
+        inconclusive = [probe for probe in probes.lost if not self.is_conclusive(probe)]
+        return _Tally(protocol, scope, probes, failed, inconclusive)
+
+    def describe(self, endpoints: Iterable[int]) -> str:
+        indices = list(endpoints)
+        if len(indices) == 1:
+            return describe_endpoint(self._matrix.endpoints[indices[0]])
+        return describe_members({self._key(index) for index in indices}, self._pods, "pods")
+
+    @cached_property
+    def _pods(self) -> list[NodeKey]:
+        return [self._key(index) for index in range(len(self.regions)) if not self._on_host[index]]
+
+    def violations(self, tally: _Tally) -> list[Finding]:
+        """Return one violation per group of pods that fail to reach the same targets."""
+        outcomes: defaultdict[_Pair, list[Probe]] = defaultdict(list)
+        for probe in tally.failed:
+            outcomes[probe.source, probe.target].append(probe)
+
+        def finding(sources: Iterable[int], targets: Sequence[int]) -> Finding:
+            pairs = [
+                (source, target) for source in sorted(sources) for target in targets if (source, target) in outcomes
+            ]
+            return Finding(
+                f"{self.describe(sorted(sources))} -> {self.describe(targets)}",
+                f"a response over {tally.protocol.value.upper()}",
+                _summarize_failures([probe for pair in pairs for probe in outcomes[pair]]),
+                self._likely_cause(pairs, tally),
+            )
+
+        groups = group_pairs(self._matrix.node_sample, outcomes, tally.probes.pairs, self.regions.__getitem__)
+        # Diagnosing a group is expensive, so do it only for those that are reported.
+        findings = [finding(sources, targets) for sources, targets in groups[:MAX_FINDINGS]]
+        return findings + _overflow(len(groups), "groups of pod pairs")
+
+    def inconclusive_gaps(self, tally: _Tally) -> list[Finding]:
+        """Return one gap per source pod with inconclusive probes."""
+        by_source = Counter(probe.source for probe in tally.inconclusive)
+        details = {probe.source: probe.detail for probe in tally.inconclusive}
+        return [
+            Finding(
+                f"probes from {describe_endpoint(self._matrix.endpoints[source])}",
+                "conclusive results",
+                f"{pluralize(number, 'probe')} inconclusive" + (f": {details[source]}" if details[source] else ""),
+            )
+            for source, number in sorted(by_source.items())
+        ]
+
+    def measurement_gaps(self, protocol: ProbeProtocol) -> list[Finding]:
+        """Return one gap per region pair with probes that yielded no TTL (ICMP) or source address (TCP, UDP)."""
+        probes = self._matrix.select(ProbeScope.BETWEEN_CLUSTERS, protocol)
+        what, values = ("TTL", probes.ttl) if protocol is ProbeProtocol.ICMP else ("source address", probes.seen_source)
+        missing = Counter(
+            (self.regions[source], self.regions[target])
+            for source, target, value, outcome in zip(probes.source, probes.target, values, probes.outcome, strict=True)
+            if value is None or outcome is not ProbeOutcome.OPEN
+        )
+        noun = f"{protocol.value.upper()} probe"
+        return [
+            Finding(f"{a} -> {b}", f"the {what} of every probe", f"{pluralize(number, noun)} yielded no {what}")
+            for (a, b), number in sorted(missing.items())
+        ]
+
+    def coverage_gaps(self, tally: _Tally, plan: Plan) -> list[Finding]:
+        """Return gaps for the cross-cluster pod pairs, or in a sample the node pairs, that were not probed."""
+        if self._matrix.sampling:
+            return [*gap_findings(self._matrix.gaps), *self.agent_gaps(), *self.sampling_gaps(tally, plan)]
+        planned = {region.name for region in plan.regions}
+        pods = [index for index, region in enumerate(self.regions) if region in planned and not self._on_host[index]]
+        in_region = Counter(self.regions[index] for index in pods)
+        probed = Counter(source for source, _ in tally.probes.pairs)
+        missing = [
+            Finding(
+                f"probes from {describe_endpoint(self._matrix.endpoints[index])}",
+                f"to all {len(pods) - in_region[self.regions[index]]} pods of the other clusters",
+                f"{pluralize(probed[index], 'pod')} probed",
+            )
+            for index in pods
+            if probed[index] < len(pods) - in_region[self.regions[index]]
+        ]
+        return [*gap_findings(self._matrix.gaps), *self.agent_gaps(), *missing]
+
+    @cached_property
+    def sample_note(self) -> str:
+        """A message suffix with the coverage of the sample; "" for a full matrix."""
+        if not self._matrix.sampling:
+            return ""
+        pods = len(self._on_host) - sum(self._on_host)
+        probes = self._matrix.columns
+        probed = {ends for ends in zip(probes.source, probes.target, strict=True) if not self._on_host[ends[0]]}
+        if self._matrix.node_sample:
+            nodes = [self._key(index, node=True) for index in range(len(self.regions))]
+            return coverage_note({(nodes[source], nodes[target]) for source, target in probed})
+        return f" (sampled: all node pairs, {format_share(len(probed), pods * (pods - 1))} of pod pairs)"
+
+    def sampling_warnings(self) -> list[str]:
+        """Return a warning about sampling, which only a met verdict would otherwise mention."""
+        if not self._matrix.sampling:
+            return []
+        return [f"not every pod pair was probed{self.sample_note}: a fault of a single pair may go undetected"]
+
+    def sampling_gaps(self, tally: _Tally, plan: Plan) -> list[Finding]:
+        """Return gaps for the node pairs in scope that the sample omits."""
+        if not self._matrix.sampling:
+            return []
+        planned = {region.name for region in plan.regions}
+        pods = {
+            (end.region, end.node): end for end in self._matrix.endpoints if end.region in planned and not end.on_host
+        }
+        probed = {(self._key(a, node=True), self._key(b, node=True)) for a, b in tally.probes.pairs}
+        required = required_pairs(self._matrix.node_sample, list(pods), list(pods), probed)
+        missing = ((a, b) for a, b in required if (a, b) not in probed and scope_of(pods[a], pods[b]) is tally.scope)
+        return _unprobed_nodes(missing, "a sample that covers these nodes")
+
+    def retry_warnings(self) -> list[str]:
+        endpoints = self._matrix.endpoints
+        return [
+            f"starting the agent in {describe_endpoint(endpoints[agent.endpoint])} "
+            f"was retried {pluralize(agent.retries, 'time')}"
+            for agent in self._matrix.agents
+            if agent.retries
+        ]
+
+    def agent_gaps(self) -> list[Finding]:
+        """Return gaps for pod agents without a positive control, unless all their probes succeeded."""
+        if all(self._healthy):
+            return []
+        errors = {agent.endpoint: agent.error for agent in self._matrix.agents}
+        probes = self._matrix.columns
+        outcomes = set(zip(probes.source, probes.outcome, strict=True))
+        senders = {source for source, _ in outcomes}
+        failing = {source for source, outcome in outcomes if outcome is not ProbeOutcome.OPEN}
+        return [
+            Finding(
+                f"agent in {describe_endpoint(self._matrix.endpoints[index])}",
+                "to reach its own listener before and after its probes",
+                (errors[index] or "positive control failed") if index in errors else "no result",
+            )
+            for index, healthy in enumerate(self._healthy)
+            if not healthy and not self._on_host[index] and (index in failing or index not in senders)
+        ]
+
+    def underlay_hint(self, pairs: set[tuple[NodeKey, NodeKey]]) -> str | None:
+        """Return the likely cause of failed pod connectivity according to the node-to-node probes."""
+        known = [self._underlay[pair] for pair in pairs if pair in self._underlay]
+        if known and not any(known):
+            return "node-to-node probes also fail: the underlay is broken or a node is down"
+        if known and all(known):
+            return "node-to-node probes succeed: check pod routes, encapsulation and packet filters"
+        return None
+
+    @cached_property
+    def _underlay(self) -> dict[tuple[NodeKey, NodeKey], bool]:
+        """Whether any host network probe succeeded, for each node pair with a conclusive probe."""
+        reached: dict[tuple[NodeKey, NodeKey], bool] = {}
+        for protocol in ProbeProtocol:
+            for probe in self._matrix.select(ProbeScope.BETWEEN_HOSTS, protocol):
+                pair = self._key(probe.source, node=True), self._key(probe.target, node=True)
+                if probe.outcome is ProbeOutcome.OPEN:
+                    reached[pair] = True
+                elif self.is_conclusive(probe):
+                    reached.setdefault(pair, False)
+        return reached
+
+    def _likely_cause(self, pairs: Sequence[_Pair], tally: _Tally) -> str | None:
+        others = [other for other in ProbeProtocol if other is not tally.protocol]
+        working = [other for other in others if self._matrix.select(tally.scope, other).open_pairs.issuperset(pairs)]
+        if working:
+            names = format_list(other.value.upper() for other in working)
+            return f"the same pods connect over {names}, which indicates a packet filter"
+        if tally.probes.open_pairs.issuperset((target, source) for source, target in pairs):
+            return "the reverse direction works, which indicates a stateful packet filter"
+        hint = self.underlay_hint(
+            {(self._key(source, node=True), self._key(target, node=True)) for source, target in pairs}
+        )
+        ends = [{self._key(end, node=True) for end in side} for side in zip(*pairs, strict=True)]
+        if hint is None:
+            for nodes, label in zip(ends, ("from", "to"), strict=True):
+                if len(nodes) == 1 and len(pairs) > 1:
+                    suspect = qualify_name(next(iter(nodes)))
+                    return f"these probes all run {label} {suspect}: check its routes, tunnel device and packet filters"
+        return hint
+
+    def _key(self, index: int, *, node: bool = False) -> NodeKey:
+        endpoint = self._matrix.endpoints[index]
+        return endpoint.region, endpoint.node if node else endpoint.name
+
+
+def _summarize_failures(probes: Sequence[Probe]) -> str:
+    """Summarize failed probes as counts per outcome and the most frequent detail."""
+    outcomes = Counter(OUTCOME_TEXT[probe.outcome] for probe in probes)
+    details = Counter(probe.detail for probe in probes if probe.detail)
+    text = format_list(f"{number} x {label}" if len(probes) > 1 else label for label, number in outcomes.most_common())
+    return text + (f" ({details.most_common(1)[0][0]})" if details else "")
+
+
+def _unprobed_nodes(pairs: Iterable[NodePair], expected: str) -> list[Finding]:
+    """Return one gap per source for node pairs that have probe pods but were not probed."""
+    missing: defaultdict[NodeKey, list[str]] = defaultdict(list)
+    for source, target in pairs:
+        missing[source].append(qualify_name(target))
+    return [
+        Finding(f"probes from {qualify_name(source)}", expected, f"none to {format_list(targets)}")
+        for source, targets in missing.items()
+    ]
+
+
+def _truncate(findings: list[Finding], what: str) -> list[Finding]:
+    return findings[:MAX_FINDINGS] + _overflow(len(findings), what)
+
+
+def _overflow(number: int, what: str) -> list[Finding]:
+    rest = number - MAX_FINDINGS
+    return [Finding(f"{rest} more {what}", "as above", "as above; the facts list them all")] if rest > 0 else []

@@ -1,0 +1,571 @@
+"""Verify Calico's route reflectors, BGPPeers and BGP sessions (NET-ROUTE, MESH-CP)."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from meshproof.analysis.policy.selectors.parser import SelectorError, parse_selector
+from meshproof.analysis.routing.expected import (
+    ExpectedSession,
+    expected_ibgp_sessions,
+    is_reflector,
+    list_border_nodes,
+    list_reflectors,
+)
+from meshproof.model.cidr import covers
+from meshproof.model.facts import BgpPeering, BgpSession, Inventory, MeshConfiguration, Node, Routing
+from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.shared_rows import (
+    reporting_nodes,
+)
+from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import BgpTopology, Plan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+RECOMMENDED_REFLECTORS = 2
+FULL_MESH = "cni.bgp is full-mesh"
+
+# (substring of BIRD's "Last error", likely cause), most specific first.
+_CAUSES = (
+    ("Bad peer AS", "ASN mismatch between the peers"),
+    ("Authentication failure", "BGP password mismatch between the peers"),
+    ("Bad BGP identifier", "two nodes use the same router id"),
+    ("Connection refused", "no BGP listener: BIRD on the peer is down or has no matching peering"),
+    ("Connection rejected", "the peer has no peering for this node"),
+    ("Peer de-configured", "the peering was removed on the peer"),
+    ("Administrative shutdown", "the session was administratively shut down on the peer"),
+    ("Maximum number of prefixes", "the session's prefix limit was exceeded"),
+    ("Hold timer expired", "no keepalives received: the peer node is down, or the path drops packets"),
+    ("No route to host", "the underlay has no route to the peer, or the peer node is down"),
+    ("Network is unreachable", "the underlay has no route to the peer's subnet"),
+    ("timed out", "TCP 179 is blocked, or the peer node is down"),
+    ("Neighbor lost", "the peer became unreachable on the underlay"),
+)
+_CONNECTING_STATES = {"Active", "Connect", "OpenSent", "OpenConfirm"}
+
+
+def judge_full_mesh_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
+    """Verify that Calico's node-to-node mesh is disabled (NET-ROUTE-002)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("the node-to-node mesh is disabled", FULL_MESH)
+    identities = {identity.region: identity for identity in configuration.identities}
+    meshed = Counter((session.region, session.node) for session in routing.sessions if session.name.startswith("Mesh_"))
+    return conclude(
+        expected="the node-to-node mesh is disabled in every cluster, and no node has a mesh session",
+        examined=sum(identity.full_node_mesh is not None for identity in identities.values()),
+        what="clusters",
+        measured=f"{meshed.total()} of {len(routing.sessions)} BGP sessions are mesh sessions",
+        violations=[
+            *(
+                Finding(f"cluster {region}", "node-to-node mesh disabled", "nodeToNodeMeshEnabled is true or unset")
+                for region, identity in identities.items()
+                if identity.full_node_mesh
+            ),
+            *(
+                Finding(
+                    f"node {qualify_name(node)}",
+                    "sessions with route reflectors only",
+                    pluralize(number, "mesh session"),
+                )
+                for node, number in sorted(meshed.items())
+            ),
+        ],
+        gaps=[
+            *gap_findings([*configuration.gaps, *routing.gaps]),
+            *_identity_gaps(plan, configuration),
+            *(
+                Finding(f"cluster {region}", "nodeToNodeMeshEnabled to be observed", "its value is unknown")
+                for region, identity in identities.items()
+                if identity.full_node_mesh is None
+            ),
+        ],
+    )
+
+
+def judge_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
+    """Verify that every cluster has a route reflector with a unique cluster id (NET-ROUTE-003)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("every cluster has a route reflector", FULL_MESH)
+    ids = {(override.region, override.node): override.reflector_cluster_id for override in configuration.node_overrides}
+    violations: list[Finding] = []
+    clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
+    examined = 0
+    for region in plan.regions:
+        nodes = [node for node in inventory.nodes if node.region == region.name]
+        reflector_nodes = [node for node in nodes if is_reflector(region, node)]
+        if nodes and not reflector_nodes:
+            selector = region.route_reflector_selector or format_list(region.route_reflector_nodes)
+            violations.append(
+                Finding(
+                    f"cluster {region.name}",
+                    f"a route reflector ({selector})",
+                    f"none of its {pluralize(len(nodes), 'node')} is a route reflector",
+                    "without a reflector the cluster exchanges no routes",
+                )
+            )
+        for node in reflector_nodes:
+            examined += 1
+            cluster_id = ids.get((node.region, node.name))
+            subject = f"reflector {qualify_name((node.region, node.name))}"
+            if cluster_id is None:
+                cause = "a node without a cluster id does not reflect routes"
+                violations.append(Finding(subject, "a route reflector cluster id", "no cluster id", cause))
+                continue
+            clusters_by_id[cluster_id].add(region.name)
+            if region.cluster_id is not None and cluster_id != region.cluster_id:
+                violations.append(Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}"))
+    violations += [
+        Finding(
+            format_list(sorted(clusters)),
+            "distinct route reflector cluster ids",
+            f"share {cluster_id}",
+            _shared_id_effect(clusters, configuration),
+        )
+        for cluster_id, clusters in sorted(clusters_by_id.items())
+        if len(clusters) > 1
+    ]
+    return conclude(
+        expected="every cluster has a route reflector with a cluster id that no other cluster uses",
+        examined=examined,
+        what="route reflectors",
+        measured=format_groups(((region, value) for (region, _), value in ids.items()), "cluster id"),
+        violations=violations,
+        gaps=[*gap_findings(inventory.gaps), *_node_gaps(plan, inventory)],
+        reference_gaps=gap_findings(configuration.gaps),
+    )
+
+
+def _shared_id_effect(clusters: set[str], configuration: MeshConfiguration) -> str:
+    """Describe the effect of a shared cluster id. CLUSTER_LIST does not leave the AS (RFC 4456, section 8)."""
+    asns = [identity.as_number for identity in configuration.identities if identity.region in clusters]
+    if len(set(asns)) < len(asns):
+        return "within one AS, a reflector drops routes that carry its own cluster id"
+    return "the id was copied from another cluster; routing is unaffected as long as the ASNs differ"
+
+
+def judge_reflector_redundancy(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that every cluster has at least two Ready route reflectors (NET-ROUTE-004)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("route reflectors are redundant", FULL_MESH)
+    observed = [region for region in plan.regions if any(node.region == region.name for node in inventory.nodes)]
+    violations = []
+    for region in observed:
+        ready = sum(node.ready for node in list_reflectors(plan, inventory, region.name))
+        required = max(RECOMMENDED_REFLECTORS, len(region.route_reflector_nodes))
+        if ready < required:
+            # The subjects differ so that a waiver for a single reflector does not cover a cluster with none.
+            violations.append(
+                Finding(
+                    f"single route reflector of {region.name}" if ready == 1 else f"cluster {region.name}",
+                    pluralize(required, "Ready route reflector"),
+                    f"{pluralize(ready, 'route reflector')} Ready, expected {required}",
+                    "a cluster that loses its last reflector exchanges no routes",
+                )
+            )
+    return conclude(
+        expected=f"every cluster has at least {RECOMMENDED_REFLECTORS} Ready route reflectors",
+        examined=len(observed),
+        what="clusters",
+        measured=format_values(
+            n.name for each in observed for n in list_reflectors(plan, inventory, each.name) if n.ready
+        ),
+        violations=violations,
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
+    )
+
+
+def judge_ibgp_sessions(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Verdict:
+    """Verify the iBGP sessions of each node with its route reflectors, or in the full mesh (NET-ROUTE-005)."""
+    peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
+    expected = f"every node has an Established iBGP session with each {peer} of its cluster"
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
+        return not_applicable(expected, "every cluster has a single node")
+    index = _SessionIndex(routing, configuration)
+    sessions = list(expected_ibgp_sessions(plan, inventory))
+    faults: list[_SessionFault] = []
+    unobserved: list[Node] = []
+    for session in sessions:
+        # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
+        reverse = ExpectedSession(session.peer, session.node, session.peer_as)
+        ends = [end for end in (session, reverse) if index.is_observed(end.node)]
+        unobserved += [end.node for end in (session, reverse) if end not in ends]
+        errors = [fault for end in ends if (fault := index.check(end))]
+        # Report a failed session once, preferring the end that indicates a cause.
+        faults += sorted(errors, key=lambda fault: fault.cause is None)[:1]
+    return conclude(
+        expected=expected,
+        examined=len(sessions),
+        what="iBGP sessions",
+        measured=_describe_sessions(plan, routing, internal=True),
+        violations=_group_findings(faults, inventory),
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
+            *_reflector_gaps(plan, inventory),
+        ],
+    )
+
+
+def judge_ebgp_sessions(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Verdict:
+    """Verify that every route reflector, or one node of a full mesh, peers with each remote cluster (NET-ROUTE-006)."""
+    index = _SessionIndex(routing, configuration)
+    peerings = list(_cluster_peerings(plan, inventory, index))
+    faults: list[_SessionFault] = []
+    unobserved: list[Node] = []
+    for sessions in peerings:
+        unread = [node for each in sessions for node in (each.node, each.peer) if not index.is_observed(node)]
+        errors = {each: index.check(each) for each in sessions if index.is_observed(each.node)}
+        up = [each for each, error in errors.items() if error is None]
+        if not up and len(errors) == len(sessions):
+            faults += filter(None, errors.values())
+            continue
+        # One end stays Established until its hold timer expires, so the other must confirm it.
+        reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in up]
+        remote_errors = [index.check(each) for each in reverse if index.is_observed(each.node)]
+        if all(remote_errors):
+            unobserved += unread
+            faults += () if unread else filter(None, remote_errors)
+    speaker = "cluster" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
+    return conclude(
+        expected=f"every {speaker} has an Established BGP session with each remote cluster's ASN: "
+        + format_list((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
+        examined=len(peerings),
+        what=f"BGP peerings of a {speaker} with a remote cluster",
+        measured=_describe_sessions(plan, routing, internal=False),
+        violations=_group_findings(dict.fromkeys(faults), inventory),
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
+            *_reflector_gaps(plan, inventory),
+        ],
+    )
+
+
+def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
+    """Yield groups of cross-cluster sessions. One session of each group must be Established."""
+    for region, remote in plan.ordered_pairs():
+        nodes, peers = (list_border_nodes(plan, inventory, each.name) for each in (region, remote))
+        groups = [[ExpectedSession(node, peer, remote.as_number) for peer in peers] for node in nodes]
+        if plan.bgp is BgpTopology.FULL_MESH:
+            candidates = [session for group in groups for session in group]
+            groups = [
+                [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
+            ]
+        yield from filter(None, groups)
+
+
+def judge_peer_addresses(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
+    """Verify that cross-cluster BGPPeers point to current border nodes of all remote clusters (NET-ROUTE-007)."""
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
+    planned = {region.name: region for region in plan.regions}
+    violations: list[Finding] = []
+    border = {node for name in planned for node in list_border_nodes(plan, inventory, name)}
+    role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
+    peered: defaultdict[str, set[str]] = defaultdict(set)
+    examined = 0
+    for peering in configuration.peerings:
+        if peering.region not in planned or not _is_cross_cluster(plan, peering):
+            continue
+        examined += 1
+        owner = owners.get(peering.peer_ip) if peering.peer_ip else None
+        subject = f"BGPPeer {peering.name} of {peering.region}"
+        if owner is None:
+            violations.append(
+                Finding(
+                    subject,
+                    f"the InternalIP of a remote {role}",
+                    f"peerIP {peering.peer_ip or 'is empty'}, which belongs to no node",
+                    f"the {role} was replaced, or peerIP was never set",
+                )
+            )
+        elif owner.region == peering.region or owner not in border:
+            violations.append(
+                Finding(
+                    subject,
+                    f"the InternalIP of a remote {role}",
+                    f"peerIP {peering.peer_ip} is node {qualify_name((owner.region, owner.name))}, not a remote {role}",
+                )
+            )
+        else:
+            peered[peering.region].add(owner.region)
+    observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
+    violations += [
+        Finding(f"cluster {region.name}", f"a peering with {other.name}", f"no BGPPeer names a {role} of {other.name}")
+        for region, other in plan.ordered_pairs()
+        if region.name in observed and other.name in observed and other.name not in peered[region.name]
+    ]
+    return conclude(
+        expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
+        examined=examined,
+        what="cross-cluster BGPPeers",
+        measured=format_groups((peering.region, peering.peer_ip) for peering in configuration.peerings),
+        violations=violations,
+        gaps=gap_findings(configuration.gaps) + _identity_gaps(plan, configuration),
+        reference_gaps=gap_findings(inventory.gaps),
+    )
+
+
+def judge_sessions_established(plan: Plan, inventory: Inventory, routing: Routing) -> Verdict:
+    """Verify that every configured BGP session is Established (MESH-CP-015)."""
+    planned = {region.name for region in plan.regions}
+    sessions = [session for session in routing.sessions if session.region in planned]
+    nodes = [node for node in inventory.nodes if node.region in planned]
+    owners = {
+        node.internal_ip: qualify_name((node.region, node.name))
+        for node in inventory.registered_nodes
+        if node.internal_ip
+    }
+    observed = {(session.region, session.node) for session in sessions}
+    down: defaultdict[tuple[str, str, str | None], list[tuple[str, str]]] = defaultdict(list)
+    for session in sessions:
+        if not session.established:
+            address = session.peer_address
+            peer = (owners.get(address) if address else None) or str(address or session.name)
+            down[peer, _describe_state(session), _down_cause(session)].append((session.region, session.node))
+    return conclude(
+        expected="every configured BGP session is Established",
+        examined=len(sessions),
+        what="BGP sessions",
+        measured=format_counts((session.region for session in sessions if session.established), "Established in"),
+        violations=[
+            Finding(f"{describe_nodes(affected, inventory)} -> {peer}", "an Established session", state, cause)
+            for (peer, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1]))
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(
+                node_gap(node, "BGP sessions", routing.gaps)
+                for node in nodes
+                if (node.region, node.name) not in observed
+            ),
+        ],
+    )
+
+
+def judge_declared_peers(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Verdict:
+    """Verify that every BGP session has a declared peer, and warn of BGPPeers without a password (MESH-CP-016)."""
+    nodes = {(node.region, node.name): node for node in inventory.nodes}
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
+    meshed = {identity.region for identity in configuration.identities if identity.full_node_mesh}
+    planned = {region.name for region in plan.regions}
+    sessions = [session for session in routing.sessions if session.region in planned]
+    undeclared = []
+    for session in sessions:
+        node = nodes.get((session.region, session.node))
+        if node is None or session.peer_address is None:
+            continue
+        peer = owners.get(session.peer_address)
+        if peer is None:
+            declared = any(
+                peering.peer_ip == session.peer_address and _is_local(peering, node)
+                for peering in configuration.peerings
+            )
+        else:
+            declared = (node.region == peer.region and node.region in meshed) or any(
+                _covers(peering, node, peer) for peering in configuration.peerings
+            )
+        if not declared:
+            peer_name = qualify_name((peer.region, peer.name)) if peer else "not a mesh node"
+            undeclared.append(
+                ((node.region, node.name), (f"{session.peer_address} ({peer_name})", _describe_state(session)))
+            )
+    observed = {(session.region, session.node) for session in sessions}
+    unauthenticated: Counter[str] = Counter(
+        peering.region for peering in configuration.peerings if not peering.authenticated
+    )
+    return conclude(
+        expected="every BGP session is with a declared peer",
+        examined=len(sessions),
+        what="BGP sessions",
+        measured=format_groups((session.region, session.peer_address) for session in sessions),
+        violations=[
+            Finding(
+                f"{describe_nodes(affected, inventory)} -> {peer}",
+                "only sessions that a BGPPeer declares",
+                f"undeclared session: {state}",
+                "the session was added to BIRD manually, or its BGPPeer was deleted",
+            )
+            for affected, peers in group_by_location(undeclared)
+            for peer, state in peers
+        ],
+        gaps=[
+            *gap_findings([*inventory.gaps, *configuration.gaps]),
+            *_identity_gaps(plan, configuration),
+            *(
+                node_gap(node, "BGP sessions", routing.gaps)
+                for key, node in nodes.items()
+                if node.region in planned and key not in observed
+            ),
+        ],
+        warnings=[
+            f"{region}: {pluralize(number, 'peering')} without a password (BGPPeer spec.password)"
+            for region, number in sorted(unauthenticated.items())
+        ],
+        reference_gaps=gap_findings(configuration.gaps),
+    )
+
+
+@dataclass(frozen=True)
+class _SessionFault:
+    """A deviation at one end of a session."""
+
+    node: Node
+    peer: Node
+    expected: str
+    observed: str
+    cause: str | None
+
+
+class _SessionIndex:
+    """Observed BGP sessions, indexed by node."""
+
+    def __init__(self, routing: Routing, configuration: MeshConfiguration) -> None:
+        self._peerings = configuration.peerings
+        self._sessions: defaultdict[tuple[str, str], list[BgpSession]] = defaultdict(list)
+        for session in routing.sessions:
+            self._sessions[session.region, session.node].append(session)
+        self._with_routes = reporting_nodes(routing.routes)
+        self._gaps = routing.gaps
+
+    def is_observed(self, node: Node) -> bool:
+        """Return whether the node's sessions were read. A RIB without a gap shows that an empty list is genuine."""
+        key = (node.region, node.name)
+        queried = key in self._with_routes and not any(gap.names_node(*key) for gap in self._gaps)
+        return key in self._sessions or queried
+
+    def find(self, planned: ExpectedSession) -> list[BgpSession]:
+        """Return the node's sessions with the peer, in any state."""
+        sessions, address = self._sessions.get((planned.node.region, planned.node.name), ()), planned.peer.internal_ip
+        return [session for session in sessions if address is not None and session.peer_address == address]
+
+    def check(self, planned: ExpectedSession) -> _SessionFault | None:
+        """Return the deviation at the session's local end; None if it is Established with the planned ASN."""
+        node, peer = planned.node, planned.peer
+        expected = "an Established session" + (f" with AS {planned.peer_as}" if planned.peer_as else "")
+        sessions = self.find(planned)
+        if not sessions:
+            return _SessionFault(
+                node, peer, expected, "session not configured", _missing_cause(node, peer, self._peerings)
+            )
+        session = max(sessions, key=lambda candidate: candidate.established)
+        if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
+            observed = f"configured for AS {session.peer_as}, {_describe_state(session)}"
+            cause = f"the peer ASN is {session.peer_as}, but {planned.peer_as} is planned"
+            return _SessionFault(node, peer, expected, observed, cause)
+        if not session.established:
+            return _SessionFault(node, peer, expected, _describe_state(session), _down_cause(session))
+        return None
+
+
+def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:
+    """Merge identical deviations with the same peer into one finding each, largest group first."""
+    groups: defaultdict[_SessionFault, list[Node]] = defaultdict(list)
+    for fault in faults:
+        groups[replace(fault, node=fault.peer)].append(fault.node)
+    return [
+        Finding(
+            f"{describe_nodes([(node.region, node.name) for node in nodes], inventory)} -> "
+            f"{qualify_name((fault.peer.region, fault.peer.name))} ({fault.peer.internal_ip})",
+            fault.expected,
+            fault.observed,
+            fault.cause,
+        )
+        for fault, nodes in sorted(groups.items(), key=lambda group: -len(group[1]))
+    ]
+
+
+def _describe_state(session: BgpSession) -> str:
+    return session.state + (f" ({session.error})" if session.error else "")
+
+
+def _down_cause(session: BgpSession) -> str | None:
+    for pattern, cause in _CAUSES:
+        if pattern in session.error:
+            return cause
+    if session.state == "Down":
+        return "the session is administratively down on this node"
+    if session.state in _CONNECTING_STATES:
+        return "the peer does not respond: its BIRD is down, or TCP 179 is blocked"
+    return None
+
+
+def _missing_cause(node: Node, peer: Node, peerings: Sequence[BgpPeering]) -> str | None:
+    if any(_covers(peering, node, peer) for peering in peerings):
+        return "a matching BGPPeer exists, but calico-node has not applied it"
+    return f"no BGPPeer of {node.region} selects these two nodes"
+
+
+def _covers(peering: BgpPeering, node: Node, peer: Node) -> bool:
+    if peering.region not in (node.region, peer.region):
+        return False
+    return (_is_local(peering, node) and _is_remote(peering, node, peer)) or (
+        # Calico configures the reverse direction automatically within a cluster.
+        node.region == peer.region and _is_local(peering, peer) and _is_remote(peering, peer, node)
+    )
+
+
+def _is_local(peering: BgpPeering, node: Node) -> bool:
+    if peering.region != node.region:
+        return False
+    return node.name == peering.node if peering.node else _selects(peering.node_selector or "all()", node)
+
+
+def _is_remote(peering: BgpPeering, node: Node, peer: Node) -> bool:
+    if peering.peer_ip is not None:
+        return peering.peer_ip == peer.internal_ip
+    return peering.peer_selector is not None and node.region == peer.region and _selects(peering.peer_selector, peer)
+
+
+def _selects(selector: str, node: Node) -> bool:
+    try:
+        return parse_selector(selector).matches(dict(node.labels))
+    except SelectorError:
+        return False
+
+
+def _is_cross_cluster(plan: Plan, peering: BgpPeering) -> bool:
+    """Return whether a BGPPeer has the address or the ASN of another cluster, unlike one for a ToR or cloud router."""
+    if peering.peer_ip is None:
+        return peering.peer_selector is None  # an unfinished BGPPeer
+    foreign_asn = peering.as_number != plan.region(peering.region).as_number
+    return any(
+        (foreign_asn and peering.as_number == other.as_number) or covers(other.node_cidrs, peering.peer_ip)
+        for other in plan.others(peering.region)
+    )
+
+
+def _identity_gaps(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
+    return missing_region_gaps(
+        plan, (identity.region for identity in configuration.identities), "its BGP configuration"
+    )
+
+
+def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    return missing_region_gaps(plan, (node.region for node in inventory.nodes), "its nodes")
+
+
+def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    """Return gaps for clusters whose expected sessions are undefined. NET-ROUTE-003 reports the violation."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return _node_gaps(plan, inventory)
+    return [
+        Finding(f"cluster {region.name}", "a route reflector", "none of its nodes is a route reflector")
+        for region in plan.regions
+        if not list_reflectors(plan, inventory, region.name)
+    ]
+
+
+def _describe_sessions(plan: Plan, routing: Routing, *, internal: bool) -> str:
+    """Count the session ends by peer AS and state, either within clusters or between them."""
+    cidrs = {region.name: region.node_cidrs for region in plan.regions}
+    ends = (end for end in routing.sessions if covers(cidrs.get(end.region, ()), end.peer_address) == internal)
+    return format_counts(f"{end.region} -> AS {end.peer_as or 'unknown'} {end.state}" for end in ends)

@@ -1,0 +1,272 @@
+"""Measure the downtime and classify the errors that each region's SQL clients saw during an outage."""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum
+from itertools import pairwise, zip_longest
+
+from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
+from meshproof.analysis.survival.stalls import longest_stall
+from meshproof.model.facts.operation import READS, Operation, OperationResult
+from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.formatting import format_list, pluralize
+
+JITTER_S = 2.0
+"""An interval between acknowledgements up to this length (s) may be scheduling jitter on a busy runner."""
+
+MIN_ACKS = 5
+"""The acknowledgements needed to show availability. One or two may come from a connection not yet affected."""
+
+
+class AccessType(str, Enum):
+    """Reads and writes are measured separately because an outage can stop either alone."""
+
+    READS = "reads"
+    WRITES = "writes"
+
+
+@dataclass(frozen=True)
+class Availability:
+    """The availability of reads or writes in one region.
+
+    Attributes:
+        baseline_acks: the number of acknowledgements in steady state.
+        baseline_interval: the longest interval between them (s).
+        since: the start of the downtime.
+        until: its end: an acknowledgement, or the start of healing.
+        resumed: whether an acknowledgement ended it.
+        outage_acks: the acknowledgements from then until healing; from injection if the downtime was negligible.
+        attempted: whether an operation was in flight during the downtime.
+        healed_acks: the acknowledgements after healing.
+        rejoin_downtime: the longest interval without an acknowledgement since healing started (s).
+        data: the table or canary that was down; "" if the downtime is that of the whole workload.
+    """
+
+    region: str
+    work: AccessType
+    baseline_acks: int
+    baseline_interval: float
+    since: float
+    until: float
+    resumed: bool
+    outage_acks: int
+    attempted: bool
+    healed_acks: int
+    rejoin_downtime: float
+    data: str = ""
+
+    @property
+    def downtime(self) -> float:
+        """The measured RTO (s); a lower bound unless service resumed."""
+        return self.until - self.since
+
+    def exceeds(self, budget: float, operations: Iterable[Operation]) -> bool:
+        """Return whether the downtime exceeds a budget (s) even without the `refused_time` of these operations."""
+        return self.downtime - refused_time(operations, self.region, self.since, self.until) > budget
+
+    @property
+    def subject(self) -> str:
+        """A label such as "writes in us-east-1" or "writes of ledger in us-east-1"."""
+        return f"{self.work.value}{self.data and f' of {self.data}'} in {self.region}"
+
+
+def select_operations(operations: Iterable[Operation], region: str, work: AccessType) -> list[Operation]:
+    """Return a region's writes or non-stale reads, sorted by completion."""
+    selected = [
+        operation
+        for operation in operations
+        if operation.region == region
+        and (operation.op_type in READS) is (work is AccessType.READS)
+        and not operation.stale
+    ]
+    return sorted(selected, key=lambda operation: operation.completed)
+
+
+def by_data(operations: Iterable[Operation], region: str) -> dict[str, list[Operation]]:
+    """Group a region's operations by table or canary, sorted by completion."""
+    groups: dict[str, list[Operation]] = {}
+    for operation in sorted((op for op in operations if op.region == region), key=lambda op: op.completed):
+        groups.setdefault(operation.data, []).append(operation)
+    return groups
+
+
+def worst_stall(outage: Outage, region: str, work: AccessType, since: float, until: float) -> float:
+    """Return the longest stall (s) of a region's reads or writes, or of any one table."""
+    operations = select_operations(outage.operations, region, work)
+    return max(longest_stall(operations, since, until), _longest_table_stall(outage, region, since, until))
+
+
+def _longest_table_stall(outage: Outage, region: str, since: float, until: float) -> float:
+    """Return the longest stall (s) of one table for a region's clients. The other tables would hide it."""
+    tables = by_data((op for op in outage.operations if not op.declined), region)
+    return max((longest_stall(operations, since, until) for operations in tables.values()), default=0.0)
+
+
+def measure_availability(
+    outage: Outage, region: str, work: AccessType, until: Milestone = Milestone.HEALING
+) -> Availability | None:
+    """Measure a region's availability from injection to `until`; return None if either milestone is missing.
+
+    The downtime is that of the worst table. A table counts only if its operations failed or blocked for longer than
+    the whole workload was down, because a rarely used table also has long intervals between acknowledgements.
+    """
+    whole = _measure(outage, select_operations(outage.operations, region, work), region, work, until)
+    if whole is None:
+        return None
+    worst = whole
+    for table, operations in by_data(outage.operations, region).items():
+        selected = select_operations(operations, region, work)
+        part = _measure(outage, selected, region, work, until) if selected else None
+        if part and part.downtime > worst.downtime and _blocked(operations, part) > whole.downtime:
+            worst = replace(whole, since=part.since, until=part.until, resumed=part.resumed, data=table)
+    healing, ended = outage.at(until), outage.at(Milestone.ENDED)
+    stall = _longest_table_stall(outage, region, healing, ended) if healing and ended else 0.0
+    return replace(worst, rejoin_downtime=max(whole.rejoin_downtime, stall))
+
+
+def measure_data(outage: Outage, operations: Sequence[Operation], regions: Iterable[str]) -> list[Availability]:
+    """Measure each table or canary in `operations` separately, for reads and writes in each region."""
+    return [
+        replace(part, data=name)
+        for region in regions
+        for name, own in by_data(operations, region).items()
+        for work in AccessType
+        if (selected := select_operations(own, region, work))
+        and (part := _measure(outage, selected, region, work, Milestone.HEALING))
+    ]
+
+
+def _blocked(operations: Iterable[Operation], pause: Availability) -> float:
+    """Return the time (s) from the first to the last operation that failed or was slow during a pause."""
+    bad = [
+        op
+        for op in operations
+        if op.completed > pause.since and op.invoked < pause.until
+        if is_error(op) or op.completed - op.invoked > JITTER_S
+    ]
+    return min(pause.until, max(op.completed for op in bad)) - min(op.invoked for op in bad) if bad else 0.0
+
+
+def _measure(
+    outage: Outage, operations: Sequence[Operation], region: str, work: AccessType, until: Milestone
+) -> Availability | None:
+    """Measure operations that are sorted by completion.
+
+    Downtime is the longest interval between acknowledgements, not the first, because nodes that the fault has not
+    reached yet may still respond.
+    """
+    injected, healing = outage.at(Milestone.INJECTING), outage.at(until)
+    if injected is None or healing is None:
+        return None
+    acknowledged = [operation.completed for operation in operations if operation.result is OperationResult.OK]
+    steady = outage.at(Milestone.STEADY)
+    first = 0 if steady is None else bisect_left(acknowledged, steady)
+    split, end = bisect_left(acknowledged, injected), bisect_left(acknowledged, healing)
+    last = acknowledged[split - 1] if split else injected
+    baseline_interval = _longest_interval(acknowledged[first:split])
+    pauses = [*pairwise([last, *acknowledged[split:end]]), (acknowledged[end - 1] if end > split else last, healing)]
+    start, stop = max(pauses, key=_length)
+    if stop == healing and len(pauses) > 1 and _length(pauses[-1]) <= max(JITTER_S, 2 * baseline_interval):
+        start, stop = max(pauses[:-1], key=_length)  # healing merely started between two acknowledgements
+    resumed = stop < healing
+    paused = stop - start > max(JITTER_S, baseline_interval)
+    healed, ended = outage.at(Milestone.HEALED), outage.at(Milestone.ENDED)
+    final = acknowledged[end:]
+    return Availability(
+        region,
+        work,
+        baseline_acks=split - first,
+        baseline_interval=baseline_interval,
+        since=start,
+        until=stop,
+        resumed=resumed,
+        outage_acks=end - (bisect_left(acknowledged, stop) if paused else split) if resumed else 0,
+        attempted=any(operation.completed > start and operation.invoked < stop for operation in operations),
+        healed_acks=0 if healed is None else len(acknowledged) - bisect_left(acknowledged, healed),
+        rejoin_downtime=_longest_interval([healing, *final, *([ended] if ended is not None and not final else [])]),
+    )
+
+
+def measure_regions(outage: Outage, regions: Iterable[str], until: Milestone = Milestone.HEALING) -> list[Availability]:
+    """Measure reads and writes in each region."""
+    measurements = (measure_availability(outage, region, work, until) for region in regions for work in AccessType)
+    return [availability for availability in measurements if availability]
+
+
+def format_errors(operations: Iterable[Operation]) -> str:
+    """Format error counts by category: "57P01 8, connection refused 6", or "none"."""
+    kinds = Counter(_error_category(operation) for operation in operations if is_error(operation))
+    return format_list((f"{kind} {number}" for kind, number in kinds.most_common()), limit=5) or "none"
+
+
+def format_engine(outages: Sequence[Outage]) -> str:
+    """Format the database engine and version: "postgresql 18.1"."""
+    return (
+        format_list(dict.fromkeys(f"{outage.engine} {outage.version}".strip() for outage in outages)) or "no database"
+    )
+
+
+def format_context(outages: Sequence[Outage]) -> str:
+    """Format the database version, the measured data and the client errors, which every outage verdict ends with."""
+    failed = [operation for outage in outages for operation in outage.operations if is_error(operation)]
+    summary = f"{pluralize(len(failed), 'client error')}: {format_errors(failed)}" if failed else "no client errors"
+    canaries = sorted({operation.key for outage in outages for operation in outage.canaries})
+    data = format_list(["a temporary database", *canaries])
+    return f"{format_engine(outages)}; measured on {data}; {summary}"
+
+
+def is_error(operation: Operation) -> bool:
+    """Return whether an operation is indeterminate, or failed other than on its precondition."""
+    return operation.result is not OperationResult.OK and not operation.declined
+
+
+def refusal_of(operation: Operation) -> str:
+    """Return why the server refused an operation, as when it is throttled, or "". The fault did not cause that."""
+    return operation.code and explain_refusal(with_sqlstate(operation.message, operation.code))
+
+
+def refused_time(operations: Iterable[Operation], region: str, since: float, until: float) -> float:
+    """Return the longest total time (s) in a window for which a region's latest result on one table was a refusal."""
+    totals: defaultdict[str, float] = defaultdict(float)
+    for name, table in by_data(operations, region).items():
+        for op, later in zip_longest(table, table[1:]):
+            if refusal_of(op):
+                end = until if later is None else later.completed if refusal_of(later) else later.invoked
+                totals[name] += max(0.0, min(end, until) - max(op.completed, since))
+    return max(totals.values(), default=0.0)
+
+
+def _length(pause: tuple[float, float]) -> float:
+    return pause[1] - pause[0]
+
+
+def _longest_interval(times: Sequence[float]) -> float:
+    return max((later - earlier for earlier, later in pairwise(times)), default=0.0)
+
+
+def _error_category(operation: Operation) -> str:
+    if operation.code:
+        return operation.code
+    for kind, pattern in _CONNECTION_ERRORS.items():
+        if pattern.search(operation.message):
+            return kind
+    return " ".join(operation.message.split()[:4]) or "no response"
+
+
+_CONNECTION_ERRORS = {
+    "read-only session": re.compile(r"read-only"),
+    "query timeout": re.compile(r"no (answer|response)"),
+    "connection lost": re.compile(r"closed|unexpected eof|reset|broken pipe|terminat", re.I),
+    "connection refused": re.compile(r"refused"),
+    "connect timeout": re.compile(r"no connection within|timeout expired|timed out", re.I),
+    "database starting or stopping": re.compile(r"database system is|not accepting clients"),
+    "name not resolved": re.compile(r"resolve|name resolution|name or service|getaddrinfo", re.I),
+    "host unreachable": re.compile(r"no route to host|unreachable", re.I),
+    "certificate not trusted": re.compile(r"certificate|verify"),
+}
+"""Connection errors in order of precedence: a multi-host connection attempt reports one error per host."""

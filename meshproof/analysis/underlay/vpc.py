@@ -1,0 +1,432 @@
+"""Verify VPCs, peerings, route tables and source/destination checks from cloud facts (NET-UNDR)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from ipaddress import IPv4Network, collapse_addresses
+
+from meshproof.analysis.routing.expected import natively_routed_cidrs
+from meshproof.analysis.underlay.gateways import (
+    OPAQUE_TARGETS,
+    PathProblem,
+    attachment_problems,
+    default_route,
+    describe_route,
+    trace_egress,
+    trace_to_region,
+)
+from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
+from meshproof.analysis.underlay.subnets import cluster_subnets, longest_prefix_matches, node_subnets, route_table_of
+from meshproof.model.cidr import covers, overlaps
+from meshproof.model.facts import (
+    Addressing,
+    AddressPool,
+    CloudNetworks,
+    CloudRoute,
+    Instance,
+    Inventory,
+    PeeringEnd,
+    RouteTable,
+    RouteTarget,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, missing_region_gaps
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import Plan, RegionPlan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
+
+AZURE_DEFAULT_BLACKHOLES = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
+ALWAYS = "always"
+UNENCAPSULATED = "none"
+GLOBAL_VPC = "all regions share one VPC (underlay.global_vpc)"
+
+
+@dataclass
+class _Findings:
+    gaps: list[Finding]
+    violations: list[Finding] = field(default_factory=list)
+
+    def add(self, subject: str, expected: str, problems: Iterable[PathProblem]) -> None:
+        for each in problems:
+            (self.gaps if each.unknown else self.violations).append(
+                Finding(subject, expected, each.observed, each.cause)
+            )
+
+
+def judge_vpc_count(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that each region has exactly one VPC and occurs once in the plan (NET-UNDR-001)."""
+    violations = []
+    for region in plan.regions:
+        cidrs = [vpc.cidr for vpc in networks.networks if vpc.region == region.name]
+        if len(cidrs) > 1:
+            violations.append(
+                Finding(
+                    f"region {region.name}",
+                    "exactly one VPC",
+                    format_list(cidrs, limit=8),
+                    "a leftover or unrelated VPC has the same tags",
+                )
+            )
+        elif not cidrs and networks.networks and not any(gap.region == region.name for gap in networks.gaps):
+            violations.append(Finding(f"region {region.name}", "exactly one VPC", "no VPC"))
+    names = [region.name for region in plan.regions]
+    violations += [
+        Finding(f"region {name}", "to be in the plan once", f"{names.count(name)} times")
+        for name in sorted(set(names))
+        if names.count(name) > 1
+    ]
+    planned = set(names)
+    return conclude(
+        expected=f"each of the {len(names)} regions has exactly one VPC, and the regions are distinct",
+        examined=len(networks.networks),
+        what="VPCs",
+        measured=format_groups((vpc.region, vpc.cidr) for vpc in networks.networks),
+        violations=violations,
+        gaps=gap_findings(networks.gaps, "networks")
+        + missing_region_gaps(plan, _observed_regions(networks), "its VPC"),
+        warnings=[
+            f"VPC {vpc.cidr} is in the unplanned region {vpc.region}"
+            for vpc in networks.networks
+            if vpc.region not in planned
+        ],
+    )
+
+
+def _observed_regions(networks: CloudNetworks) -> set[str]:
+    return {vpc.region for vpc in networks.networks}
+
+
+def judge_internet_routes(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that every node subnet has a default route to the internet, directly or through NAT (NET-UNDR-002)."""
+    tables, unassociated = _route_tables(plan, networks)
+    findings = _Findings(_gaps(plan, networks, "gateways", "nat_gateways", "instances"), unassociated)
+    # Azure and Google Cloud can apply SNAT on the route to the internet itself.
+    needs_public_address = plan.underlay.cloud not in ("azure", "gcp")
+    for region, table in tables:
+        route = default_route(table)
+        findings.add(
+            f"{region.name}: route table {table.name}",
+            f"{ANYWHERE} to an internet or NAT gateway of {region.name}",
+            trace_egress(networks, region.name, route),
+        )
+        if needs_public_address and route and route.target is RouteTarget.INTERNET:
+            findings.violations += (
+                Finding(
+                    _instance_name(instance),
+                    "a public address, which the internet gateway requires",
+                    f"only the private address {instance.address}",
+                    "the subnet neither assigns public addresses nor routes to a NAT gateway",
+                )
+                for instance in networks.instances
+                if instance.public_address is None and covers(table.subnets, instance.address)
+            )
+    return conclude(
+        expected="every node subnet has a default route to the internet, directly or through a NAT gateway",
+        examined=len(tables),
+        what="route tables",
+        measured=_next_hops(default_route(table) for _, table in tables),
+        violations=findings.violations,
+        gaps=findings.gaps + (_unseen_instances(plan, networks) if needs_public_address else []),
+    )
+
+
+def _next_hops(routes: Iterable[CloudRoute | None]) -> str:
+    return "via " + format_list(sorted({route.via or route.target.value for route in routes if route}))
+
+
+def judge_peerings(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that every VPC has an active peering or transit gateway attachment for every other (NET-UNDR-003)."""
+    expected = f"each of the {len(plan.regions)} VPCs has an active peering or transit attachment for every other"
+    if plan.underlay.global_vpc:
+        return not_applicable(expected, GLOBAL_VPC)
+    observed = _observed_regions(networks)
+    findings = _Findings(gap_findings(networks.gaps, "peerings") + missing_region_gaps(plan, observed, "its peerings"))
+    pairs = [(region, other) for region, other in plan.ordered_pairs() if region.name in observed]
+    tables, _ = _route_tables(plan, networks)
+    used: set[CloudRoute] = set()
+    for region, other in pairs:
+        local = (table for owner, table in tables if owner is region)
+        routes = dict.fromkeys(
+            route for table in local for _, route in _routes_to(plan, networks, table, other) if route
+        )
+        used.update(routes)
+        subject = f"peering of {region.name} with {other.name} ({region.name} end)"
+        expected_end = f"an active connection to {format_list(other.node_cidrs)}"
+        findings.add(subject, expected_end, _connection_problems(networks, region, other, list(routes)))
+    known = {region.name for region in plan.regions}
+    return conclude(
+        expected=expected,
+        examined=len(pairs),
+        what="ordered VPC pairs",
+        measured=_next_hops(used) if used else "",
+        violations=findings.violations,
+        gaps=findings.gaps,
+        warnings=[
+            f"{end.region} is peered with an unplanned VPC: {end.name} ({end.state})"
+            for end in networks.peerings
+            if end.peer_region not in known
+        ],
+    )
+
+
+def _connection_problems(
+    networks: CloudNetworks, region: RegionPlan, other: RegionPlan, routes: list[CloudRoute]
+) -> Iterator[PathProblem]:
+    """Examine the peering of two VPCs or, if none is active, the gateways that the routes use instead."""
+    ends = [end for end in networks.peerings if (end.region, end.peer_region) == (region.name, other.name)]
+    gateways = (RouteTarget.TRANSIT, *(() if ends else OPAQUE_TARGETS))
+    if active := [end for end in ends if end.active]:
+        for end in active:
+            if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
+                yield PathProblem(f"{end.name} connects to {end.peer_network}")
+    elif indirect := [route for route in routes if route.target in gateways]:
+        for route in indirect:
+            yield from attachment_problems(networks, region.name, route)
+    else:
+        states = format_list(f"{end.name} is {end.state}" for end in ends)
+        yield PathProblem(states or "no peering, and no route to a transit gateway", _inactive_cause(ends))
+
+
+def _inactive_cause(ends: list[PeeringEnd]) -> str | None:
+    state = ends[0].state.lower() if ends else ""
+    if "pending" in state or "initiated" in state:
+        return "the remote VPC has not accepted it, or has no matching peering"
+    if state == "disconnected":
+        return "the remote end was deleted; delete this end too, then recreate both"
+    return None
+
+
+def judge_routes_to_regions(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that the routes to remote CIDRs lead to their region's VPC (NET-UNDR-004)."""
+    expected = "every remote node subnet is routed to its region, through a peering or transit gateways"
+    if plan.underlay.global_vpc:
+        return not_applicable(expected, GLOBAL_VPC)
+    tables, unassociated = _route_tables(plan, networks, pods=True)
+    findings = _Findings(_gaps(plan, networks, "peerings", "transit_attachments"), unassociated)
+    used = set()
+    for region, table in tables:
+        for other in plan.others(region.name):
+            for part, route in _routes_to(plan, networks, table, other):
+                used.add(route)
+                findings.add(
+                    f"{region.name}: route table {table.name}, {part} of {other.name}",
+                    f"a route to {other.name} via a peering or transit gateway",
+                    trace_to_region(networks, region.name, other.name, part, route),
+                )
+        findings.violations += _blackhole_routes(plan, region, table)
+    return conclude(
+        expected=expected,
+        examined=len(tables) * (len(plan.regions) - 1),
+        what="inter-region routes",
+        measured=_next_hops(used),
+        violations=findings.violations,
+        gaps=findings.gaps,
+    )
+
+
+def _routes_to(
+    plan: Plan, networks: CloudNetworks, table: RouteTable, other: RegionPlan
+) -> Iterator[tuple[IPv4Network, CloudRoute | None]]:
+    """Match a region's subnets, and its natively routed CIDRs outside them, against a route table."""
+    subnets = cluster_subnets(other, networks)
+    routed = [cidr for cidr in natively_routed_cidrs(plan, other) if not overlaps(subnets, cidr)]
+    for cidr in collapse_addresses(subnets + routed):
+        yield from longest_prefix_matches(table.routes, cidr)
+
+
+def judge_pod_cidr_routes(plan: Plan, inventory: Inventory, addressing: Addressing, networks: CloudNetworks) -> Verdict:
+    """Verify that, with native routing, the VPC routes each node's pod CIDR to that node (NET-ROUTE-009)."""
+    expected = "the VPC routes the pod CIDR of every node to that node"
+    if all(region.allocates_per_pod for region in plan.regions):
+        return not_applicable(expected, "block_size is 32: the VPC delivers the addresses that it allocates")
+    if plan.underlay.cloud == "gcp":
+        return not_tested(expected, "the cloud facts do not include alias IP ranges", opt_in=True)
+    addresses = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
+    tables, violations = _route_tables(plan, networks)
+    gaps = [
+        *_gaps(plan, networks, "instances"),
+        *gap_findings([*inventory.gaps, *addressing.gaps]),
+        *missing_region_gaps(plan, (block.region for block in addressing.blocks), "pod CIDRs"),
+    ]
+    blocks = [
+        (table, pod_block)
+        for region, table in tables
+        if not region.allocates_per_pod
+        for pod_block in addressing.blocks
+        if pod_block.region == table.region
+    ]
+    for table, block in blocks:
+        address = addresses.get((block.region, block.node or ""))
+        if address is None:
+            gaps.append(Finding(f"node {block.region}/{block.node}", "an InternalIP", "none was observed"))
+            continue
+        violations += (
+            Finding(
+                f"{block.region}: route table {table.name}, {part}",
+                f"a route to {block.node} ({address})",
+                describe_route(route) if route else "no route",
+            )
+            for part, route in longest_prefix_matches(table.routes, block.cidr)
+            if route is None or route.via not in (block.node, str(address))
+        )
+    return conclude(
+        expected=expected,
+        examined=len(blocks),
+        what="pod CIDRs",
+        measured=format_groups((block.node, block.cidr) for _, block in blocks),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def _blackhole_routes(plan: Plan, region: RegionPlan, table: RouteTable) -> Iterator[Finding]:
+    """Yield blackhole routes, except those for remote node subnets, which the caller reports.
+
+    Azure has default blackhole routes for private CIDRs. These count only if they are the best match for a planned
+    CIDR.
+    """
+    remote_cidrs = [cidr for other in plan.others(region.name) for cidr in other.node_cidrs]
+    vpc_cidrs = plan.underlay_cidrs
+    for route in table.routes:
+        if route.target is not RouteTarget.BLACKHOLE:
+            continue
+        blackholed = [
+            cidr for cidr in vpc_cidrs for _, best in longest_prefix_matches(table.routes, cidr) if best == route
+        ]
+        remote = any(best == route for cidr in remote_cidrs for _, best in longest_prefix_matches(table.routes, cidr))
+        if not remote and (blackholed or route.destination not in AZURE_DEFAULT_BLACKHOLES):
+            yield Finding(
+                f"{region.name}: route table {table.name}",
+                "no blackhole route",
+                describe_route(route),
+                "the route's target was deleted",
+            )
+
+
+def judge_peering_options(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that every VNet peering allows direct and forwarded traffic (NET-UNDR-005)."""
+    known = {region.name for region in plan.regions}
+    ends = [end for end in networks.peerings if end.region in known and end.peer_region in known]
+    violations: list[Finding] = []
+    gaps = gap_findings(networks.gaps, "peerings") + missing_region_gaps(
+        plan, _observed_regions(networks), "its peerings"
+    )
+    for end in ends:
+        subject = f"peering {end.name} of {end.region} with {end.peer_region}"
+        for allowed, traffic, option in (
+            (end.allows_traffic, "traffic", "allowVirtualNetworkAccess"),
+            (end.allows_forwarded, "forwarded traffic", "allowForwardedTraffic"),
+        ):
+            if allowed is None:
+                gaps.append(Finding(subject, f"the value of {option}", "not in the cloud facts"))
+            elif not allowed:
+                violations.append(Finding(subject, f"{traffic} allowed", f"{option} is off"))
+    return conclude(
+        expected="every peering allows direct and forwarded traffic",
+        examined=len(ends),
+        what="peering ends",
+        measured=format_values(
+            (end.name for end in ends if end.allows_traffic and end.allows_forwarded), "both allowed by"
+        ),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def judge_source_dest_check(plan: Plan, networks: CloudNetworks, addressing: Addressing) -> Verdict:
+    """Verify that the source/destination check is off unless all IP pools always encapsulate (NET-UNDR-016)."""
+    violations: list[Finding] = []
+    gaps = [
+        *gap_findings(networks.gaps, "instances"),
+        *gap_findings(addressing.gaps),
+        *_unseen_instances(plan, networks),
+    ]
+    cidrs = [cidr for region in plan.regions for cidr in (*region.pod_cidrs, region.service_cidr)]
+    examined = 0
+    for region in plan.regions:
+        instances = [instance for instance in networks.instances if instance.region == region.name]
+        checked = [instance for instance in instances if instance.ip_forwarding is False]
+        gaps += [
+            Finding(_instance_name(instance), "the state of its source/destination check", "not in the cloud facts")
+            for instance in instances
+            if instance.ip_forwarding is None
+        ]
+        examined += len(instances)
+        # Disabled pools count too: they determine the encapsulation of packets sent to their CIDR.
+        pools = [
+            pool
+            for pool in addressing.pools
+            if pool.region == region.name and any(pool.cidr.overlaps(cidr) for cidr in cidrs)
+        ]
+        if checked and not pools:
+            gaps.append(Finding(f"cluster {region.name}", "its pools to be observed", "nothing was observed"))
+        unencapsulated = [pool for pool in pools if not _always_encapsulates(pool)]
+        # Addresses that the VPC assigned to the instance's interfaces pass the check.
+        if checked and unencapsulated and not (plan.vpc_routes_pods and region.allocates_per_pod):
+            names = format_list(instance.node or str(instance.address) for instance in checked)
+            violations.append(
+                Finding(
+                    f"{region.name}: source/destination check of {names}",
+                    "off, or every pool always encapsulated",
+                    f"on, and {format_list(_describe_mode(pool) for pool in unencapsulated)}",
+                    "the cloud drops every packet with a pod address in its outer header",
+                )
+            )
+    return conclude(
+        expected="the source/destination check is off on every node, or every pool of its cluster always encapsulates",
+        examined=examined,
+        what="instances",
+        measured=format_counts(f"check {'off' if each.ip_forwarding else 'on'}" for each in networks.instances),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def _always_encapsulates(pool: AddressPool) -> bool:
+    return pool.encapsulation != UNENCAPSULATED and pool.encapsulation_mode == ALWAYS
+
+
+def _describe_mode(pool: AddressPool) -> str:
+    if pool.encapsulation == UNENCAPSULATED:
+        return f"pool {pool.name} ({pool.cidr}) does not encapsulate"
+    return f"pool {pool.name} ({pool.cidr}) encapsulates {pool.encapsulation_mode}"
+
+
+def _route_tables(
+    plan: Plan, networks: CloudNetworks, *, pods: bool = False
+) -> tuple[list[tuple[RegionPlan, RouteTable]], list[Finding]]:
+    """Return the tables of the node and, optionally, pod subnets, and a violation for each subnet without one."""
+    tables, violations = {}, []
+    observed = {table.region for table in networks.route_tables}
+    for region in (each for each in plan.regions if each.name in observed):
+        for subnet in (cluster_subnets if pods else node_subnets)(region, networks):
+            if table := route_table_of(networks, region.name, subnet):
+                tables[table] = region
+            else:
+                violations.append(_missing_route_table(networks, region, subnet))
+    return [(region, table) for table, region in tables.items()], violations
+
+
+def _missing_route_table(networks: CloudNetworks, region: RegionPlan, subnet: IPv4Network) -> Finding:
+    tables = [table.name for table in networks.route_tables if table.region == region.name]
+    return Finding(
+        f"{region.name}: subnet {subnet}",
+        "an associated route table",
+        f"none of {format_list(tables)} is associated with it",
+        "the subnet falls back to the VPC's main table, which has no peering routes",
+    )
+
+
+def _gaps(plan: Plan, networks: CloudNetworks, *parts: str) -> list[Finding]:
+    """Return the gaps in route tables and in the named fields of the cloud facts."""
+    seen = {table.region for table in networks.route_tables}
+    return gap_findings(networks.gaps, "route_tables", *parts) + missing_region_gaps(plan, seen, "its route tables")
+
+
+def _unseen_instances(plan: Plan, networks: CloudNetworks) -> list[Finding]:
+    return missing_region_gaps(plan, {instance.region for instance in networks.instances}, "its instances")
+
+
+def _instance_name(instance: Instance) -> str:
+    return f"{instance.region}: instance {instance.node or instance.address}"

@@ -1,0 +1,1 @@
+"""One module for each subcommand; `meshproof.cli.main.COMMANDS` lists them."""

@@ -1,0 +1,186 @@
+"""`meshproof doctor`: check the prerequisites of a run and predict its coverage, without changing anything."""
+
+import json
+import shlex
+import textwrap
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import asdict
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from meshproof.cli.coverage import predict_coverage
+from meshproof.cli.output import StatusLine, json_option
+from meshproof.gathering.dry_run import Diagnostic, check_admission
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.redaction import redact
+from meshproof.model.fleet import Fleet
+from meshproof.model.formatting import format_list
+from meshproof.model.verdict import Outcome
+from meshproof.probes.runtime import preflight
+from meshproof.probes.runtime.identity import identify_clusters
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.provision import provider
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.model import Environment
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.extras import extras_for, has_extra, missing_extra
+from meshproof.provision.progress import NoProgress
+from meshproof.provision.providers.attach import AttachProvider
+from meshproof.reporting.aggregation import RequirementResult
+from meshproof.reporting.gate import Gate
+
+_HEADINGS = {
+    "tested": "Would be tested",
+    "conditional": "Depends on what the run observes",
+    "not-tested": "Would not be tested",
+    "not-applicable": "Not applicable",
+}
+_COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--disruption", is_flag=True, help="Assume `run --allow-disruption`. Nothing is disrupted.")
+@click.option("--outages", type=click.Choice(["needed", "all"]), default="needed", help="As for `run`.")
+@click.option("--gate", "level", type=click.Choice(["must", "all"]), default="must", help="As for `run`.")
+@click.option("-v", "--verbose", is_flag=True, help="Also list the requirements that are tested or not applicable.")
+@json_option
+def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool, as_json: bool) -> int:
+    """Check API access, RBAC and pod admission, and show what a run of FILE would test. Nothing is changed.
+
+    Exits with 4 if a prerequisite is missing, otherwise with the gate's code for a run that finds no violation.
+    """
+    with StatusLine(str(file)) as status:
+        status.stage("checking the clusters")
+        environment = load_environment(file)
+        fleet = connect_existing(environment)
+        if disruption:
+            fleet = provider.allow_disruption(fleet, fleet.plan.name)
+        with closing(Mesh(fleet, "doctor")) as mesh:
+            diagnostics, denied = _examine(mesh, shlex.quote(str(file)))
+    results = predict_coverage(fleet, denied, all_outages=outages == "all")
+    gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
+    if local := list(_check_file(environment, gate)):
+        diagnostics[str(file)] = local
+    failed = any(each.level == "error" for group in diagnostics.values() for each in group)
+    if as_json:
+        click.echo(json.dumps(_as_data(diagnostics, gate), indent=2))
+    else:
+        click.echo(
+            "\n".join([*_format_diagnostics(diagnostics), *_format_coverage(gate, verbose), _summary(gate, failed)])
+        )
+    return ProvisionError.exit_code if failed else gate.exit_code
+
+
+def connect_existing(environment: Environment) -> Fleet:
+    """Return the fleet of attached clusters or a named lab. Raises `ProvisionError` for other providers."""
+    settings = environment.provider
+    if settings.kind == "attach":
+        return AttachProvider().connect(environment, NoProgress())
+    if settings.kind == "lab" and settings.name:  # `up` only looks up a named lab
+        return provider.provider_for(environment).up(environment, folder=Path(), progress=NoProgress())
+    raise ProvisionError(
+        f"provider {settings.kind} creates its own clusters",
+        where=environment.name,
+        expected="existing clusters: provider attach, or a named lab",
+        remedy="use `meshproof lab up` for a lab, and `meshproof plan` or `meshproof status` for other providers",
+    )
+
+
+def _examine(mesh: Mesh, file: str) -> tuple[dict[str, list[Diagnostic]], dict[str, str]]:
+    """Return the diagnostics by region, and the command that grants each requirement's missing permission."""
+    denied: dict[str, str] = {}
+    diagnostics = {
+        each.region: [
+            Diagnostic("ok", f"API server {each.server} ({each.version})" + (f" as {each.user}" if each.user else ""))
+        ]
+        if each.version
+        else []
+        for each in identify_clusters(mesh)
+    }
+
+    def examine(cluster: Cluster) -> None:
+        found = diagnostics[cluster.region]
+        preflight.require_permissions(mesh, cluster, file)
+        found.append(Diagnostic("ok", "required RBAC permissions"))
+        for role in preflight.denied_optional_roles(mesh, cluster):
+            if role.enables:
+                denied[role.enables] = f"apply `meshproof rbac {file} {role.option}".rstrip() + "`"
+            else:
+                command = preflight.grant_command(mesh, cluster.region, file)
+                text = f"may not {format_list(role.rules, 1)}, needed {role.rules[0].purpose}; run {command}"
+                found.append(Diagnostic("warning", text))
+        preflight.check_namespaces(mesh, cluster)
+        found += dict.fromkeys(check_admission(mesh.fleet, cluster))
+
+    for region, error in mesh.each_region(examine):
+        if isinstance(error, ProbeError):
+            diagnostics[region].append(Diagnostic("error", redact(str(error)).removeprefix(f"{region}: ")))
+    return diagnostics, denied
+
+
+def _check_file(environment: Environment, gate: Gate) -> Iterator[Diagnostic]:
+    for extra in extras_for(environment):
+        if not has_extra(extra):
+            yield Diagnostic("warning", str(missing_extra(extra)))
+    for waiver in gate.expired:
+        yield Diagnostic("error", f"the waiver of {waiver.requirement} expired on {waiver.expiry}; renew or remove it")
+
+
+def _prediction(row: RequirementResult) -> tuple[str, str]:
+    """Return a key of `_HEADINGS` and the reason."""
+    if row.verdict is Outcome.MET:
+        return "conditional" if row.remarks else "tested", "; ".join(row.remarks)
+    return "not-applicable" if row.verdict is Outcome.NOT_APPLICABLE else "not-tested", row.reason
+
+
+def _as_data(diagnostics: Mapping[str, Sequence[Diagnostic]], gate: Gate) -> dict[str, object]:
+    requirements = []
+    for row in gate.results.rows:
+        prediction, reason = _prediction(row)
+        requirements.append(
+            {"id": row.requirement.id, "prediction": prediction, "reason": reason, "fails_gate": gate.blocks(row)}
+        )
+    listed = [{"subject": subject, **asdict(each)} for subject, group in diagnostics.items() for each in group]
+    return {"diagnostics": listed, "requirements": requirements}
+
+
+def _format_diagnostics(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> Iterator[str]:
+    for subject, group in diagnostics.items():
+        yield click.style(subject, bold=True)
+        for each in group:
+            yield click.style(f"  {each.level:<9}", fg=_COLOURS[each.level]) + each.text.replace("\n", "\n" + " " * 9)
+    yield ""
+
+
+def _format_coverage(gate: Gate, verbose: bool) -> Iterator[str]:
+    groups: dict[str, dict[str, list[str]]] = {prediction: {} for prediction in _HEADINGS}
+    for row in gate.results.rows:
+        prediction, reason = _prediction(row)
+        title = (reason or row.requirement.area_name) + (" (fails the gate)" if gate.blocks(row) else "")
+        groups[prediction].setdefault(title, []).append(row.requirement.id)
+    for prediction, group in groups.items():
+        yield click.style(f"{_HEADINGS[prediction]}: {sum(map(len, group.values()))}", bold=True)
+        for title, ids in sorted(group.items(), key=lambda item: -len(item[1])):
+            if verbose or prediction != "not-applicable":
+                yield f"{len(ids):>5}  {title}"
+            if verbose or prediction in ("conditional", "not-tested"):
+                yield _wrap(ids)
+        yield ""
+
+
+def _wrap(ids: Iterable[str]) -> str:
+    return textwrap.indent(textwrap.fill(" ".join(ids), 100, break_on_hyphens=False), " " * 9)
+
+
+def _summary(gate: Gate, failed: bool) -> str:
+    if failed:
+        return "NOT READY: fix the errors above. The prediction assumes that they are fixed."
+    if gate.blocking:
+        ids = format_list(row.requirement.id for row in gate.blocking)
+        return f"NOT READY: the gate requires {ids}. Take the steps above, or set scope.exclude."
+    return f"READY: a run would test up to {gate.verified} of {gate.applicable} applicable requirements."

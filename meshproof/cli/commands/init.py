@@ -1,0 +1,116 @@
+"""`meshproof init`: draft an environment file from running clusters."""
+
+import os
+import shlex
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from http import HTTPStatus
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import click
+
+from meshproof.cli.draft.environment import dns_label, draft_environment
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.config import default_kubeconfig, read_kubeconfig
+from meshproof.kube.errors import KubeconfigError, suppress_status
+from meshproof.model.fleet import ClusterHandle
+from meshproof.provision.connection import connected
+from meshproof.provision.environment.errors import EnvironmentFileError, one_of
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.errors import ProvisionError
+from meshproof.reporting.gate import EXIT_UNDECIDED
+from meshproof.storage.files import describe_write_error, write_text
+
+STDOUT = Path("-")
+
+
+@click.command()
+@click.option("--context", "contexts", metavar="NAME", multiple=True, help="A kubeconfig context. Give one per region.")
+@click.option("--kubeconfig", type=click.Path(path_type=Path), help="[default: $KUBECONFIG, then ~/.kube/config]")
+@click.option(
+    "-o",
+    "--output",
+    type=click.Path(dir_okay=False, allow_dash=True, path_type=Path),
+    default="meshproof.yaml",
+    help="The file to write, or - for stdout. The environment is named after it.",
+)
+@click.option("--force", is_flag=True, help="Replace the file if it exists.")
+@click.option(
+    "--database",
+    "databases",
+    metavar="NAMESPACE[/SERVICE]",
+    multiple=True,
+    help="The database, if a cluster has several. Repeat it if the namespace differs by cluster.",
+)
+def init(contexts: Sequence[str], kubeconfig: Path | None, output: Path, force: bool, databases: Sequence[str]) -> int:
+    """Read the clusters and write a commented environment file for you to review.
+
+    Nothing in the clusters is changed, and no Secret is read. The exit code is 11 if the file was written but is
+    incomplete or invalid.
+    """
+    _check_output(output, force)
+    kubeconfig = kubeconfig.expanduser().absolute() if kubeconfig else None
+    handles = _handles(str(kubeconfig or default_kubeconfig()), contexts)
+    _check_clusters(handles)
+    with ExitStack() as stack:
+        clusters = [stack.enter_context(closing(Cluster(handle))) for handle in handles]
+        name = dns_label(output.stem) or "meshproof"
+        draft = draft_environment(clusters, name, kubeconfig=kubeconfig, databases=databases)
+    _check_output(output, force)  # it may have been created meanwhile
+    try:
+        problems = [*draft.problems, *_validate(draft.text, output)]
+        if output == STDOUT:
+            click.echo(draft.text, nl=False)
+        else:
+            write_text(output.resolve(), draft.text, verbatim=True)
+    except OSError as error:
+        raise ProvisionError(describe_write_error(error, output)) from None
+    file = "FILE" if output == STDOUT else shlex.quote(str(output))
+    step = "It is incomplete: resolve the problems above" if problems else "Compare its values with your design"
+    summary = f"Wrote {'the file to stdout' if output == STDOUT else file}. {step}, then run `meshproof doctor {file}`."
+    click.echo("\n".join([*problems, summary]), err=True)
+    return EXIT_UNDECIDED if problems else 0
+
+
+def _check_output(output: Path, force: bool) -> None:
+    if output == STDOUT or not os.path.lexists(output):
+        return
+    if not output.is_file():
+        raise ProvisionError(f"{output} is not a regular file", remedy="name a file with --output, or - for stdout")
+    if not force:
+        raise ProvisionError(f"{output} exists", remedy="name another file with --output, or replace it with --force")
+
+
+def _handles(kubeconfig: str, contexts: Sequence[str]) -> list[ClusterHandle]:
+    try:
+        available = read_kubeconfig(kubeconfig).contexts
+    except KubeconfigError as error:
+        raise ProvisionError(f"kubeconfig {kubeconfig} {error}", remedy="name one with --kubeconfig") from None
+    if len(set(contexts)) < max(2, len(contexts)):
+        raise click.UsageError(f"Pass --context once for each of two or more clusters: {', '.join(available)}.")
+    for context in contexts:
+        if context not in available:
+            raise ProvisionError(f"{kubeconfig} has no context {context!r}", expected=one_of(context, available))
+    return [ClusterHandle(context, kubeconfig, context) for context in contexts]
+
+
+def _check_clusters(handles: Sequence[ClusterHandle]) -> None:
+    """Raise ProvisionError unless the clusters respond, accept the credentials and are distinct."""
+    contexts: dict[str, str] = {}
+    for handle in handles:
+        with connected(handle) as cluster, suppress_status(HTTPStatus.FORBIDDEN):
+            uid = cluster.get("/api/v1/namespaces/kube-system").get("metadata", {}).get("uid", handle.context)
+            if (other := contexts.setdefault(uid, handle.context)) != handle.context:
+                what = f"contexts {other} and {handle.context} are the same cluster"
+                raise ProvisionError(what, remedy="pass one context per cluster")
+
+
+def _validate(text: str, output: Path) -> list[str]:
+    with TemporaryDirectory() as folder:
+        (copy := Path(folder, "draft.yaml")).write_text(text, encoding="utf-8")
+        try:
+            load_environment(copy, kubeconfigs=False)
+        except EnvironmentFileError as error:
+            return [problem.render(output) for problem in error.problems]
+    return []

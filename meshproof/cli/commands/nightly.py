@@ -1,0 +1,102 @@
+"""`meshproof nightly`: the scheduled job that the templates in examples/deploy/ run."""
+
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from meshproof.cli.commands.sign import sign
+from meshproof.cli.commands.upload import upload
+from meshproof.cli.pytest_runner import PASS_THROUGH, pytest_command
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.provider import resolve_environment
+from meshproof.reporting.allure.page import build_allure
+from meshproof.reporting.errors import ReportError
+from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
+from meshproof.reporting.metrics import push_metrics
+from meshproof.storage.run_folder import has_environment_state, list_runs
+
+_MAX_RUN_S = 24 * 3600
+_PATH = click.Path(path_type=Path, readable=False)
+_option = partial(click.option, show_envvar=True)
+
+
+@click.command(context_settings=PASS_THROUGH)
+@click.argument("file")
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[RUN_OPTION]...")
+@_option("--reports", type=_PATH, default="reports", help="Where to write reports. Keep it between jobs, for drift.")
+@_option("--allure", is_flag=True, envvar="MESHPROOF_ALLURE", help="Build the Allure report. Needs Node.js and npm.")
+@_option("--signing-key", type=_PATH, envvar="MESHPROOF_SIGNING_KEY", help="Sign the run with this SSH key.")
+@_option("--s3", metavar="URL", envvar="MESHPROOF_S3", help="Upload the run to s3://BUCKET/PREFIX.")
+@_option("--pushgateway", metavar="URL", envvar="MESHPROOF_PUSHGATEWAY", help="Push the metrics to this Pushgateway.")
+@_option("--retain", type=click.IntRange(1), metavar="N", help="Delete all but the environment's last N local runs.")
+def nightly(file: str, arguments: tuple[str, ...], reports: Path, retain: int | None, **targets: Any) -> int:
+    """Verify the environment as `run` does, then sign and publish the results, even if the gate fails.
+
+    The exit code is the gate's. If the gate passes and publishing fails, it is 4.
+    """
+    # If this run does not start, later CI steps must not publish the previous result.
+    if (latest := reports / "latest").is_symlink() and not _attempt(latest.unlink):
+        return ProvisionError.exit_code
+    environment = resolve_environment(file).name
+    earlier = list_runs(reports, environment)
+    code = _run(pytest_command({"env": file, "reports": str(reports), "quiet": True}, arguments))
+    created = [folder for folder in list_runs(reports, environment) if folder not in earlier]
+    published = bool(created) and _attempt(lambda: _publish(load_run(created[0]), retain, **targets))
+    return code or (0 if published else ProvisionError.exit_code)
+
+
+def _run(command: list[str]) -> int:
+    """Run pytest, and forward termination signals once so that it deletes its probe pods."""
+    with subprocess.Popen(command, start_new_session=True) as process:
+        numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+        handlers = {each: signal.signal(each, lambda number, _: process.send_signal(number)) for each in numbers}
+        code = process.wait()
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+    return code if code >= 0 else 128 - code
+
+
+def _publish(
+    run: FinishedRun,
+    retain: int | None,
+    allure: bool,
+    signing_key: Path | None,
+    s3: str | None,
+    pushgateway: str | None,
+) -> None:
+    invoke = click.get_current_context().invoke
+    if allure:  # it can be built later from any copy of the run, so its failure does not fail the job
+        _attempt(lambda: click.echo(f"Allure report: {build_allure(run)}"))
+    succeeded = [
+        not signing_key or _attempt(partial(invoke, sign, run=run.folder, key=signing_key)),
+        not s3 or _attempt(partial(invoke, upload, run=run.folder, url=s3)),
+        not pushgateway or _attempt(partial(push_metrics, run, pushgateway)),
+    ]
+    if not all(succeeded):
+        raise ReportError(f"publishing failed; the results are in {run.folder}, and no earlier run was deleted")
+    needed = (run.folder.name, run.compliance.drift and run.compliance.drift.baseline)
+    for folder in list_runs(run.folder.parent, run.compliance.environment.name)[retain:] if retain else ():
+        if folder.name not in needed and not _in_use(folder):
+            shutil.rmtree(folder)
+
+
+def _in_use(folder: Path) -> bool:
+    """Return whether the run may still be in progress, or its environment may still be up."""
+    running = not (folder / COMPLIANCE_JSON).exists() and time.time() - folder.stat().st_mtime < _MAX_RUN_S
+    return running or has_environment_state(folder)
+
+
+def _attempt(step: Callable[[], object]) -> bool:
+    try:
+        step()
+    except (ReportError, ProvisionError, OSError) as error:
+        click.echo(error, err=True)
+        return False
+    return True

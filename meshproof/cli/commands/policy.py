@@ -1,0 +1,77 @@
+"""`meshproof policy lint`: check network policy manifests before they are applied."""
+
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import click
+
+from meshproof.analysis.policy.lint.findings import LintFinding, LintLevel
+from meshproof.analysis.policy.lint.inventory import InventoryError, PodInventory, read_inventory
+from meshproof.analysis.policy.lint.manifests import PolicyManifest, read_manifests
+from meshproof.analysis.policy.lint.report import COLOURED, PLAIN, as_json, as_sarif, as_text
+from meshproof.analysis.policy.lint.run import lint
+
+CLEAN, FINDINGS, USAGE = range(3)
+_STANDARD_INPUT = "-"
+_SUFFIXES = (".yaml", ".yml", ".json")
+
+
+@click.group()
+@click.pass_context
+def policy(context: click.Context) -> None:
+    """Work with network policy manifests. No cluster is needed."""
+    context.meta["usage_exit_code"] = USAGE
+
+
+@policy.command("lint")
+@click.argument("files", nargs=-1, required=True, type=click.Path(allow_dash=True))
+@click.option("--format", "output", type=click.Choice(["text", "json", "sarif"]), default="text", help="Output format.")
+@click.option(
+    "--endpoints",
+    type=click.Path(allow_dash=True),
+    help="Output of `kubectl get pods,namespaces,serviceaccounts -A -o json`, to find selectors that match nothing.",
+)
+def lint_files(files: tuple[str, ...], output: str, endpoints: str | None) -> int:
+    """Find mistakes in Kubernetes, Calico and Cilium network policies.
+
+    Reports unknown fields, invalid objects, rules that never match, and what the policies allow. FILES are YAML or
+    JSON files, directories, or - for standard input. Exit code: 0 clean, 1 errors or warnings, 2 usage error.
+    """
+    linted = lint(_manifests(files), _inventory(endpoints) if endpoints else None)
+    if output == "text":
+        coloured = sys.stdout.isatty() and not os.environ.get("NO_COLOR")
+        click.echo(as_text(linted, COLOURED if coloured else PLAIN), nl=False)
+    else:
+        click.echo(as_json(linted) if output == "json" else as_sarif(linted))
+    return FINDINGS if linted.count(LintLevel.ERROR) or linted.count(LintLevel.WARNING) else CLEAN
+
+
+def _manifests(files: Sequence[str]) -> Iterator[PolicyManifest | LintFinding]:
+    for name in files:
+        path = Path(name)
+        if name != _STANDARD_INPUT and os.path.isdir(path):  # noqa: PTH112 - Path.is_dir raises on EACCES
+            paths = sorted(each for each in path.rglob("*") if each.suffix in _SUFFIXES)
+            if not paths:
+                raise click.UsageError(f"there is no {' or '.join(_SUFFIXES)} file in {name}")
+            yield from (manifest for each in paths for manifest in read_manifests(str(each), _text(str(each))))
+        else:
+            yield from read_manifests("standard input" if name == _STANDARD_INPUT else name, _text(name))
+
+
+def _inventory(name: str) -> PodInventory:
+    try:
+        return read_inventory(_text(name))
+    except InventoryError as error:
+        raise click.UsageError(f"{name}: {error}") from error
+
+
+def _text(name: str) -> str:
+    try:
+        if name == _STANDARD_INPUT:
+            return sys.stdin.read().encode().decode()  # in the C locale, invalid bytes arrive as surrogates
+        return Path(name).read_text(encoding="utf-8")
+    except (OSError, UnicodeError) as error:
+        reason = getattr(error, "strerror", None) or "not valid UTF-8"
+        raise click.UsageError(f"{name} cannot be read: {reason}") from error

@@ -1,0 +1,143 @@
+"""Read the node, pod and service CIDRs, and estimate those that the Kubernetes API does not expose."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Network, collapse_addresses
+from itertools import pairwise
+from statistics import mode
+
+from meshproof.cli.draft.document import estimated, observed
+from meshproof.cli.draft.survey import Survey
+from meshproof.kube.errors import ApiError
+from meshproof.model.cidr import ADDRESS_BITS, cluster_ipv4, covers, overlaps
+from meshproof.probes.observers.inventory import read_node
+from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
+
+NODES, PODS, SERVICES, IPV6_PODS = "node_cidr", "pod_cidr", "service_cidr", "ipv6_pod_cidr"
+PREFIX_LENGTHS = range(16, 29)
+"""The sizes of an estimate, widest first: those that AWS allows for a VPC or subnet."""
+
+_BASIS = {SERVICES: "ClusterIPs", NODES: "InternalIPs", PODS: "pod addresses"}
+
+
+def ipv4_cidrs(texts: Iterable[object]) -> list[IPv4Network]:
+    """Return the distinct IPv4 networks of CIDRs, interfaces or addresses, sorted. Raises ValueError."""
+    return sorted({IPv4Network(str(text), strict=False) for text in texts if text and ":" not in str(text)})
+
+
+def record_cidrs(survey: Survey, key: str, texts: Sequence[object], source: str) -> None:
+    """Record configured CIDRs, unless the key already has a value."""
+    if key not in survey.region and (cidrs := ipv4_cidrs(texts)):
+        survey.used[key], survey.region[key] = cidrs, observed(_value(cidrs), source)
+    ipv6 = [str(text) for text in texts if ":" in str(text)]
+    if key == PODS and ipv6 and has_ipv6_pods(survey):
+        survey.region.setdefault(IPV6_PODS, observed(ipv6[0], source))
+
+
+def has_ipv6_pods(survey: Survey) -> bool:
+    """Return whether the pod network has IPv6 addresses."""
+    return any(ipv6_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
+
+
+def read_addresses(survey: Survey) -> None:
+    """Record the InternalIPs, the ClusterIPs and, if it is exposed, the service CIDR."""
+    survey.used[NODES] = ipv4_cidrs(read_node("", node).internal_ip for node in survey.nodes)
+    survey.used[SERVICES] = ipv4_cidrs(cluster_ipv4(service["spec"]) for service in survey.services)
+    if survey.services and not survey.used[SERVICES]:
+        survey.problems.append("no Service has an IPv4 ClusterIP; IPv6-only clusters are not supported")
+    with suppress(ApiError):  # served since Kubernetes 1.33
+        default = survey.cluster.get("/apis/networking.k8s.io/v1/servicecidrs/kubernetes")
+        record_cidrs(survey, SERVICES, default["spec"]["cidrs"], "ServiceCIDR kubernetes")
+    for flag in ("service-cluster-ip-range", "service-cidr"):
+        record_cidrs(survey, SERVICES, survey.cidr_flag(flag), f"--{flag}")
+
+
+def read_node_blocks(survey: Survey) -> None:
+    """Record the Nodes' pod CIDRs or, if most pods do not use them, the addresses that the VPC allocated."""
+    blocks = ipv4_cidrs(cidr for node in survey.nodes for cidr in node["spec"].get("podCIDRs") or ())
+    addresses = ipv4_cidrs(ipv4_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
+    if 2 * sum(covers(blocks, address) for address in addresses) >= len(addresses):
+        record_blocks(survey, blocks, "the Nodes' spec.podCIDRs")
+        if sizes := {block.prefixlen for block in blocks if block.prefixlen != survey.region["block_size"].value}:
+            survey.region["other_block_sizes"] = observed(sorted(sizes), "the Nodes' spec.podCIDRs")
+    elif survey.nodes:
+        shared = overlaps((each.supernet(new_prefix=PREFIX_LENGTHS[0]) for each in addresses), *survey.used[NODES])
+        record_blocks(survey, addresses + (survey.used[NODES] if shared else []), "pods have addresses of the VPC")
+
+
+def record_blocks(survey: Survey, blocks: list[IPv4Network], source: str) -> None:
+    """Record the nodes' IPAM blocks, and --cluster-cidr as the pod CIDR if it contains them all."""
+    if blocks:
+        survey.used[PODS] = blocks
+        survey.region["block_size"] = observed(mode(block.prefixlen for block in blocks), source)
+        flag = survey.cidr_flag("cluster-cidr")
+        if all(covers(ipv4_cidrs(flag), block) for block in blocks):
+            record_cidrs(survey, PODS, flag, "--cluster-cidr")
+
+
+def estimate_cidrs(surveys: Sequence[Survey]) -> None:
+    """Estimate each unknown CIDR. Estimates are wide, because the next pod or node may get any address of a subnet."""
+    for key, basis in _BASIS.items():
+        for survey in surveys:
+            if key in survey.region or not (used := survey.used.get(key)):
+                continue
+            foreign = _foreign(surveys, survey, key)
+            survey.used[key] = [_service_cidr(used, foreign)] if key == SERVICES else _widen(used, foreign)
+            survey.region[key] = estimated(_value(survey.used[key]), f"from the {basis} in use")
+            survey.problems += (
+                f"{key} may overlap that of {other.context}, because their {basis} interleave; enter the real CIDRs"
+                for other in surveys
+                if _interleaved(survey.used[key], other.used.get(key, ()))
+            )
+
+
+def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> bool:
+    """Estimates avoid each other, so they would hide that VPCs have the same CIDR, as eksctl's do by default."""
+    return any(
+        low[-1] < other[0] < high[0]
+        for low, high in pairwise(own)
+        if high[0] in IPv4Network((low[0], PREFIX_LENGTHS[0]), strict=False)
+        for other in others
+    )
+
+
+def _foreign(surveys: Sequence[Survey], survey: Survey, key: str) -> list[IPv4Network]:
+    """Return what the CIDR must not overlap. Clusters may share a service CIDR, and pods the nodes' subnets."""
+    per_pod = "block_size" in survey.region and survey.region["block_size"].value == ADDRESS_BITS
+    own = {NODES, PODS} if per_pod and key != SERVICES else {key}
+    return [
+        cidr
+        for other in surveys
+        for kind, cidrs in other.used.items()
+        if not (other is survey and kind in own)
+        and not (kind == key == SERVICES and overlaps(cidrs, survey.used[key][0]))
+        for cidr in cidrs
+    ]
+
+
+def _widen(used: Iterable[IPv4Network], foreign: Sequence[IPv4Network]) -> list[IPv4Network]:
+    cidrs: list[IPv4Network] = []
+    for part in used:
+        if not covers(cidrs, part):
+            wider = [part.supernet(new_prefix=min(length, part.prefixlen)) for length in PREFIX_LENGTHS]
+            # If all overlap, so do the real CIDRs, and validation reports it.
+            cidrs.append(next((cidr for cidr in wider if not overlaps(foreign, cidr)), wider[0]))
+    return list(collapse_addresses(cidrs))
+
+
+def _service_cidr(used: Sequence[IPv4Network], foreign: Sequence[IPv4Network]) -> IPv4Network:
+    """The lowest ClusterIP, that of the Service `kubernetes`, is the first host of the CIDR."""
+    cidr = used[0].supernet(new_prefix=PREFIX_LENGTHS[-1])
+    while not used[-1].subnet_of(cidr):
+        cidr = cidr.supernet()
+    while (wider := cidr.supernet()).prefixlen in PREFIX_LENGTHS and wider[0] == cidr[0]:
+        if overlaps(foreign, wider):
+            break
+        cidr = wider
+    return cidr
+
+
+def _value(cidrs: Sequence[IPv4Network]) -> str | list[str]:
+    return str(cidrs[0]) if len(cidrs) == 1 else list(map(str, cidrs))

@@ -1,0 +1,193 @@
+"""Identify the CNI that connects a cluster to the others, and read its settings."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from statistics import mode
+
+from meshproof.cli.draft.cidrs import NODES, PODS, SERVICES, ipv4_cidrs, read_node_blocks, record_blocks, record_cidrs
+from meshproof.cli.draft.document import MISSING, assumed, observed
+from meshproof.cli.draft.survey import Survey, labels_of
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.errors import ProbeError, suppress_status
+from meshproof.model.cidr import ADDRESS_BITS, covers
+from meshproof.model.plan import REFLECTOR_LABEL, BgpTopology, Cni
+from meshproof.probes.observers.calico.addressing import read_pool
+from meshproof.probes.observers.calico.configuration import read_configuration
+from meshproof.probes.observers.calico.federation import TYPHA_SELECTOR
+from meshproof.probes.observers.cilium.addressing import (
+    CLUSTER_POOL,
+    encapsulation_of,
+    ipam_mode,
+    read_addressing,
+    read_pools,
+)
+from meshproof.probes.observers.cilium.api import config_map
+from meshproof.probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
+from meshproof.probes.runtime.cilium_api import AGENT_SELECTOR, namespace_of_agents
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG
+
+_OVERLAYS = {
+    "Azure CNI Overlay": ("kubernetes.azure.com/podnetwork-type", "overlay"),
+    "Flannel with VXLAN": ("flannel.alpha.coreos.com/backend-type", "vxlan"),
+}
+"""Pod networks that end at the cluster, with the node label or annotation that identifies each."""
+
+
+def read_cni(survey: Survey) -> None:
+    """Fill in `cni`, and the region's pod CIDR and mesh identity. Raises ProbeError."""
+    if _read_calico(survey) or _read_cilium(survey):
+        return
+    survey.cni["kind"] = observed(Cni.NATIVE.value, "neither Calico networking nor Cilium Cluster Mesh runs")
+    survey.problems += (
+        f"{name} is not supported: other clusters cannot reach its pod addresses"
+        for name, (key, value) in _OVERLAYS.items()
+        if value in survey.node_values(key)
+    )
+    read_node_blocks(survey)
+
+
+def _read_calico(survey: Survey) -> bool:
+    agents = calico_node_pods(survey.cluster)
+    if not agents or (backend := _calico_backend(survey, agents[0])) == "none":  # Calico only enforces policy
+        return False
+    survey.cni |= {
+        "kind": observed(Cni.CALICO_BGP.value, "calico-node pods"),
+        "namespace": observed(agents[0]["metadata"]["namespace"], "calico-node pods"),
+        "typha": observed(bool(survey.labelled(TYPHA_SELECTOR)), "calico-typha pods"),
+    }
+    # Felix's externalNodesList also has subnets, but it is an allowlist that NET-ROUTE-015 verifies.
+    subnets = ipv4_cidrs(survey.node_values("projectcalico.org/IPv4Address"))
+    subnets = [subnet for subnet in subnets if subnet.prefixlen < ADDRESS_BITS]
+    if all(covers(subnets, address) for address in survey.used[NODES]):
+        record_cidrs(survey, NODES, subnets, "the Nodes' projectcalico.org/IPv4Address")
+    with survey.reading("Calico's IPPools"):
+        _read_pools(survey)
+    with survey.reading("Calico's federation"), suppress_status(HTTPStatus.NOT_FOUND):
+        _read_federation(survey)
+    if backend == "vxlan":
+        survey.cni["bgp"] = observed(BgpTopology.NONE.value, "calico-node's networking backend")
+    else:
+        _read_bgp(survey)
+    return True
+
+
+def _calico_backend(survey: Survey, agent: KubeObject) -> str:
+    """Return bird, vxlan or none. The operator sets the variable; the manifests refer to a ConfigMap."""
+    variables = {each["name"]: each for container in agent["spec"]["containers"] for each in container.get("env") or ()}
+    variable = variables.get("CALICO_NETWORKING_BACKEND", {})
+    if source := variable.get("valueFrom", {}).get("configMapKeyRef"):
+        with survey.reading("Calico's networking backend"):
+            path = f"/api/v1/namespaces/{agent['metadata']['namespace']}/configmaps/{source['name']}"
+            return str(survey.cluster.get(path).get("data", {}).get(source["key"], "bird"))
+    return str(variable.get("value", "bird"))
+
+
+def _calico_objects(survey: Survey, plural: str) -> list[KubeObject]:
+    return calico_objects(survey.cluster, calico_group(survey.cluster), plural)
+
+
+def _read_pools(survey: Survey) -> None:
+    enabled = [
+        item
+        for item in _calico_objects(survey, "ippools")
+        if not item["spec"].get("disabled") and item["spec"].get("allowedUses") != ["LoadBalancer"]
+    ]
+    source = "enabled IPPools"
+    record_cidrs(survey, PODS, [item["spec"]["cidr"] for item in enabled], source)
+    if pool := next(filter(None, (read_pool("", item) for item in enabled)), None):
+        survey.region["block_size"] = observed(pool.block_size, source)
+        survey.cni["encapsulation"] = observed(pool.encapsulation, source)
+        survey.cni["cross_subnet"] = observed(pool.encapsulation_mode == "cross-subnet", source)
+        if pool.encapsulation == "vxlan":
+            _record_tunnel_port(survey, _felix(survey).get("vxlanPort"), "FelixConfiguration")
+
+
+def _felix(survey: Survey) -> KubeObject:
+    items = _calico_objects(survey, "felixconfigurations")
+    return next((each.get("spec") or {} for each in items if each["metadata"]["name"] == "default"), {})
+
+
+def _record_tunnel_port(survey: Survey, port: str | int | None, source: str) -> None:
+    """Zero selects the CNI's default."""
+    if survey.cni["encapsulation"].value != "none" and (number := int(port or 0)):
+        survey.cni["tunnel_port"] = observed(number, f"{source} in {survey.context}")
+
+
+def _read_federation(survey: Survey) -> None:
+    """Without federation, Calico's WireGuard ends at the cluster, so it is not `cni.encryption`."""
+    if not _calico_objects(survey, "remoteclusterconfigurations"):
+        return
+    survey.cni["federation"] = observed(True, f"RemoteClusterConfigurations in {survey.context}")
+    if (felix := _felix(survey)).get("wireguardEnabled"):
+        survey.cni["encryption"] = observed("wireguard", f"FelixConfiguration in {survey.context}")
+        if port := felix.get("wireguardListeningPort"):
+            survey.cni["wireguard_port"] = observed(port, "FelixConfiguration")
+
+
+def _read_bgp(survey: Survey) -> None:
+    # These remain if the read fails. With neither, a VXLAN mesh would be valid and have no BGP checks.
+    survey.region["as_number"] = MISSING
+    survey.cni["bgp"] = assumed(BgpTopology.ROUTE_REFLECTORS.value, "the BGP configuration was not read")
+    configuration = read_configuration(survey.cluster)
+    identity, overrides = configuration.identities[0], configuration.node_overrides
+    asns = [each.as_number for each in overrides if each.as_number]
+    survey.region["as_number"] = (
+        observed(mode(asns), "Node annotations")
+        if 2 * len(asns) > len(survey.nodes)
+        else observed(identity.as_number, "BGPConfiguration")
+    )
+    advertised, source = identity.advertised_service_cidrs, "BGPConfiguration serviceClusterIPs"
+    survey.cni["services_routed"] = observed(bool(advertised), source)
+    enclosing = [cidr for cidr in advertised if all(used.subnet_of(cidr) for used in survey.used[SERVICES])]
+    record_cidrs(survey, SERVICES, enclosing[:1], source)
+    reflectors = {each.node: each.reflector_cluster_id for each in overrides if each.reflector_cluster_id}
+    topology = BgpTopology.FULL_MESH if identity.full_node_mesh and not reflectors else BgpTopology.ROUTE_REFLECTORS
+    survey.cni["bgp"] = observed(topology.value, "BGPConfiguration and Node annotations")
+    if reflectors:
+        _record_reflectors(survey, reflectors)
+
+
+def _record_reflectors(survey: Survey, cluster_ids: dict[str, str]) -> None:
+    labelled = {node["metadata"]["name"] for node in survey.nodes if labels_of(node).get(REFLECTOR_LABEL) == "true"}
+    selection = {"label": f"{REFLECTOR_LABEL}=true"} if labelled >= set(cluster_ids) else {"nodes": sorted(cluster_ids)}
+    survey.region["route_reflectors"] = observed(selection, "Nodes with a route reflector cluster ID")
+    if len(ids := set(cluster_ids.values())) == 1:
+        survey.region["cluster_id"] = observed(ids.pop(), "Node annotations")
+
+
+def _read_cilium(survey: Survey) -> bool:
+    agents = [pod for pod in survey.labelled(AGENT_SELECTOR) if pod["spec"].get("hostNetwork")]
+    if not agents:
+        return False
+    config = config_map(survey.cluster, CILIUM_CONFIG)
+    chained = config.get("cni-chaining-mode", "none") not in ("", "none", "portmap")
+    if chained or (encapsulation_of(config) == "none" and not survey.labelled("k8s-app=clustermesh-apiserver")):
+        return False  # the data plane of a cloud's network, as on GKE and AKS
+    survey.cni |= {
+        "kind": observed(Cni.CILIUM_CLUSTERMESH.value, "Cilium agent pods"),
+        "namespace": observed(namespace_of_agents(agents), "Cilium agent pods"),
+        "encapsulation": observed(encapsulation_of(config), CILIUM_CONFIG),
+    }
+    for encryption in ("wireguard", "ipsec"):
+        if config.get(f"enable-{encryption}") == "true":
+            survey.cni["encryption"] = observed(encryption, f"{CILIUM_CONFIG} in {survey.context}")
+    _record_tunnel_port(survey, config.get("tunnel-port"), CILIUM_CONFIG)
+    survey.region["cluster_id"] = observed(int(config.get("cluster-id") or 0), CILIUM_CONFIG)
+    survey.region["cluster_name"] = observed(config.get("cluster-name") or "default", CILIUM_CONFIG)
+    _read_cilium_ipam(survey, config)
+    return True
+
+
+def _read_cilium_ipam(survey: Survey, config: dict[str, str]) -> None:
+    if ipam_mode(config).startswith(CLUSTER_POOL) and (pools := read_pools("", config)):
+        ipv6 = config.get("cluster-pool-ipv6-cidr", "").replace(",", " ").split()
+        record_cidrs(survey, PODS, [*(pool.cidr for pool in pools), *ipv6], CILIUM_CONFIG)
+        survey.region["block_size"] = observed(pools[0].block_size, CILIUM_CONFIG)
+        return
+    addressing = read_addressing(survey.cluster)
+    record_blocks(survey, [block.cidr for block in addressing.blocks], "CiliumNodes")
+    if default := [block.cidr.prefixlen for block in addressing.blocks if block.pool == "default"]:
+        survey.region["block_size"] = observed(default[0], "the CiliumNodes' pool default")
+    if addressing.gaps:
+        raise ProbeError("; ".join(gap.error for gap in addressing.gaps))

@@ -1,0 +1,66 @@
+"""Read the DNS Service, its configuration and the domain under which other clusters resolve a cluster's names."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from meshproof.analysis.dns.coredns import trace_query, zone_forwards
+from meshproof.analysis.dns.forwarding import load_configuration
+from meshproof.analysis.parsers.corefile import Corefile, normalize_dns_name
+from meshproof.cli.draft.document import assumed, observed
+from meshproof.cli.draft.survey import Survey
+from meshproof.kube.database import controller_of
+from meshproof.kube.errors import ProbeError
+from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DnsPlan
+from meshproof.probes.observers.dns.discovery import find_cluster_dns, find_node_cache, read_configuration, server_flag
+
+
+def read_dns(survey: Survey) -> None:
+    """Fill in `dns`, the region's DNS addresses and the Corefile. Raises ProbeError."""
+    servers = find_cluster_dns(survey.cluster)
+    if servers.address is None:
+        raise ProbeError("no Service is marked as cluster DNS; set dns_address and dns.namespace")
+    source = f"Service {servers.namespace}/{servers.service}"
+    survey.region["dns_address"] = observed(str(servers.address), source)
+    survey.dns["namespace"] = observed(servers.namespace, source)
+    for kind, name in map(controller_of, servers.pods):
+        if kind == "ReplicaSet":
+            survey.dns["deployment"] = observed(name.rpartition("-")[0], "the owner of the DNS pods")
+    cache = find_node_cache(survey.pods)
+    # A cache that also listens on the ClusterIP is transparent to pods.
+    if cache and str(servers.address) not in (addresses := server_flag(cache, "localip").split(",")):
+        survey.region["node_local_dns"] = observed(addresses[0], "NodeLocal DNSCache's -localip")
+    volumes = (volume for pod in (*servers.pods, cache) if pod for volume in pod["spec"].get("volumes") or ())
+    mounted = {volume["configMap"]["name"] for volume in volumes if "configMap" in volume}
+    if mounted - set(DnsPlan.config_maps):
+        survey.dns["config_maps"] = observed(sorted(mounted), "the volumes of the DNS pods")
+    survey.corefile = load_configuration(read_configuration(survey.cluster, servers))
+
+
+def relate_dns(surveys: Sequence[Survey]) -> None:
+    """Derive the cluster domains, and whether ClusterIPs are routed, from what the clusters forward."""
+    forwards = [each for survey in surveys for each in zone_forwards(survey.corefile)]
+    forwarded = {f".{each.zone}".rpartition(".svc.")[2].lstrip(".") for each in forwards} - {CLUSTER_DOMAIN}
+    targets = {str(address) for each in forwards for address, _port in each.forward.targets}
+    addresses = [survey.region["dns_address"].value for survey in surveys if "dns_address" in survey.region]
+    routed = len(set(addresses)) == len(addresses) and not targets.isdisjoint(addresses)
+    for survey in surveys:
+        domain = _served_domain(survey.corefile, sorted(forwarded))
+        survey.region["cluster_domain"] = (
+            observed(domain, "the DNS configuration") if domain else assumed(CLUSTER_DOMAIN, "the default")
+        )
+        if routed and "bgp" not in survey.cni:
+            survey.cni["services_routed"] = observed(True, "DNS servers forward to remote ClusterIPs")
+
+
+def _served_domain(corefile: Corefile, preferred: Sequence[str]) -> str | None:
+    """Return the first domain that the kubernetes plugin answers for, possibly after a rewrite."""
+    own = (
+        zone for block in corefile.blocks for line in block.all("kubernetes") for zone in line.arguments or block.zones
+    )
+    for domain in (*preferred, *map(normalize_dns_name, own)):
+        if domain not in ("", ".", CLUSTERSET_DOMAIN) and not domain.endswith(".arpa"):
+            authority = trace_query(corefile, f"kubernetes.default.svc.{domain}").authority
+            if authority and authority.name == "kubernetes":
+                return domain
+    return None

@@ -1,0 +1,213 @@
+"""Survey the clusters and assemble the environment file."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from meshproof.analysis.control_plane.datastore import ETCD_ROLE
+from meshproof.cli.draft.cidrs import IPV6_PODS, estimate_cidrs, has_ipv6_pods, read_addresses
+from meshproof.cli.draft.cni import read_cni
+from meshproof.cli.draft.database import database_section, locality_region, read_database
+from meshproof.cli.draft.dns import read_dns, relate_dns
+from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
+from meshproof.cli.draft.policy import policy_section
+from meshproof.cli.draft.survey import K3S_ARGUMENTS, Survey
+from meshproof.kube.cluster import Cluster
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.fleet import Capability
+from meshproof.model.plan import UnderlayPlan
+from meshproof.provision.environment.sections.regions import Region
+from meshproof.provision.errors import ProvisionError
+
+REGION_LABEL = "topology.kubernetes.io/region"
+CLOUDS = {"aws": "aws", "azure": "azure", "gce": "gcp"}
+"""`underlay.cloud` by the scheme of a Node's providerID."""
+
+GCP_MTU = 1460
+
+_CONTEXT_PREFIX = re.compile(r"^(arn:.*:cluster/|gke_.*_|.*@)")
+"""The account, project or user that aws, gcloud, eksctl and kubeadm put before the cluster's name."""
+
+_HEADER = """\
+# Drafted by `meshproof init`. A run treats this file as the design, so a misconfiguration that was copied here passes.
+# Compare each value with your design. docs/reference/environment.md describes all keys.
+#   observed   read from the clusters
+#   estimated  not exposed by the Kubernetes API; replace it with the real value
+#   assumed    a default that does not come from the clusters"""
+_UNDERLAY = """\
+  # cloud_facts: aws                      # or azure, or a file: verifies VPC routes and security groups
+  # probe_traffic: false                  # with native routing, if firewalls allow only the database and DNS"""
+_ACCESS = """\
+  # To enable the SQL checks, run `cockroach cert create-client root`, uncomment these lines and update `scope`.
+  # access:
+  #   user: root
+  #   ca_file: certs/ca.crt
+  #   certificate: certs/client.root.crt
+  #   key: certs/client.root.key"""
+_POLICY = (
+    "A least-privilege baseline, NOT derived from the rules of your policies. A run reports any other flow that they "
+    "allow to or from the database. Add a role and a flow for each one that you intend, such as metrics "
+    "({namespace: monitoring, service_account: prometheus}) or backups ({cidr: 203.0.113.0/24}, or a dns_name)."
+)
+_NO_POLICY = (
+    "NETWORK POLICY IS NOT VERIFIED: no policy that selects the database pods was found. See "
+    "docs/reference/areas/policy.md, then uncomment this section."
+)
+_SCOPE = "These requirements may remain unverified. Reports list them, and a violation still fails the run."
+_OPT_INS = """\
+# Each of these enables more checks. See docs/guides/attach.md.
+# ssh: {user: ubuntu, identity_file: ~/.ssh/mesh}
+# egress: {address: 198.51.100.10, port: 80}
+# outside: {command: [ssh, probe@vantage.example.net]}
+# probes: {capture: true, workload_access: send}  # a namespaced policy needs workload_access"""
+
+
+@dataclass(frozen=True)
+class Draft:
+    """The text of an environment file, and what could not be read or is not supported."""
+
+    text: str
+    problems: tuple[str, ...]
+
+
+def draft_environment(
+    clusters: Sequence[Cluster], name: str, *, kubeconfig: Path | None = None, databases: Sequence[str] = ()
+) -> Draft:
+    """Describe the clusters, whose `region` is their context. After a failed read, the text may not be valid.
+
+    Raises:
+        ProvisionError: the clusters have different CNIs, or `databases` (see `read_database`) does not select one.
+    """
+    with ThreadPoolExecutor() as pool:
+        surveys = list(pool.map(partial(_survey, databases=databases), clusters))
+    _require_one_cni(surveys)
+    estimate_cidrs(surveys)
+    relate_dns(surveys)
+    _relate_ipv6(surveys)
+    _compare_localities(surveys)
+    top = {"name": Entry(name)} | ({"kubeconfig": Entry(str(kubeconfig))} if kubeconfig else {})
+    if any(survey.node_values(K3S_ARGUMENTS) and survey.node_values(ETCD_ROLE) for survey in surveys):
+        top["embedded_etcd"] = observed(True, "k3s nodes with the etcd role")
+    sections = list(_sections(_name_regions(surveys)))
+    problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
+    todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
+    blocks = ([_HEADER], todo, list(render(top)), *sections, [_OPT_INS])
+    return Draft("\n\n".join("\n".join(block) for block in blocks if block) + "\n", problems)
+
+
+def dns_label(text: str) -> str:
+    """Convert text to an RFC 1123 label. The end is kept, where an ARN has the cluster's name."""
+    return re.sub(r"[^a-z0-9]+", "-", text.lower())[-63:].strip("-")
+
+
+def _survey(cluster: Cluster, databases: Sequence[str]) -> Survey:
+    survey = Survey(cluster, region={"context": Entry(cluster.region)})
+    survey.read_inventory()
+    if survey.nodes:
+        survey.region["node_count"] = observed(len(survey.nodes), "Nodes; with an autoscaler, add max_node_count")
+    with survey.reading("the service CIDR"):
+        read_addresses(survey)
+    if survey.pods:
+        with survey.reading("the CNI's configuration"):
+            read_cni(survey)
+    if survey.pods and survey.services:
+        with survey.reading("the DNS configuration"):
+            read_dns(survey)
+        with survey.reading("the database"):
+            read_database(survey, databases)
+    return survey
+
+
+def _require_one_cni(surveys: Sequence[Survey]) -> None:
+    kinds = {survey.context: survey.cni["kind"].value for survey in surveys if "kind" in survey.cni}
+    if len(set(kinds.values())) > 1:
+        raise ProvisionError(
+            "the clusters have different CNIs, which is not supported",
+            observed=", ".join(f"{kind} in {context}" for context, kind in kinds.items()),
+            remedy="check the contexts, and that the CNI's pods are running in every cluster",
+        )
+
+
+def _relate_ipv6(surveys: Sequence[Survey]) -> None:
+    if not all(IPV6_PODS in survey.region for survey in surveys):
+        for survey in filter(has_ipv6_pods, surveys):
+            survey.region.pop(IPV6_PODS, None)
+            survey.problems.append(f"pods have IPv6 addresses; to verify them, set {IPV6_PODS} in every region")
+
+
+def _compare_localities(surveys: Sequence[Survey]) -> None:
+    """Regions are named after their localities, so a run would accept swapped ones."""
+    regions = {name for survey in surveys for name in survey.node_values(REGION_LABEL)}
+    for survey in surveys:
+        if (own := survey.node_values(REGION_LABEL)) and (locality := locality_region(survey)) in regions - own - {""}:
+            survey.problems.append(f"the database's --locality has region={locality}, but the Nodes are in {min(own)}")
+
+
+def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
+    """Use the first source that has a distinct name for each cluster. DB-FORM-003 compares names with localities."""
+    sources = (
+        [observed(locality_region(survey), "the database's --locality") for survey in surveys],
+        [observed(min(survey.node_values(REGION_LABEL), default=""), REGION_LABEL) for survey in surveys],
+        [assumed(dns_label(_CONTEXT_PREFIX.sub("", survey.context)), "the context") for survey in surveys],
+        [assumed(dns_label(survey.context), "the context") for survey in surveys],
+        [assumed(f"region-{index + 1}", "the order of the contexts") for index in range(len(surveys))],
+    )
+    for entries in sources:
+        if len({each.value for each in entries if each.value == dns_label(each.value)} - {""}) == len(surveys):
+            break
+    for survey, entry in zip(surveys, entries, strict=True):
+        survey.region["name"] = entry
+    return {survey.region["name"].value: survey for survey in surveys}
+
+
+def _sections(regions: Mapping[str, Survey]) -> Iterator[list[str]]:
+    surveys = list(regions.values())
+    yield [*render({"cni": {"kind": MISSING} | merge({each.context: each.cni for each in surveys})})]
+    yield [*render({"regions": [_region(each) for each in surveys]})]
+    yield [*render({"underlay": _underlay(surveys)}), _UNDERLAY]
+    yield [*render({"dns": merge({each.context: each.dns for each in surveys})})]
+    if not (database := database_section(regions)):
+        yield comment("No CockroachDB pods were found, so the database and its network policy are not verified.")
+        return
+    yield [*render({"database": database}), _ACCESS]
+    policy, enabled = policy_section(regions, database)
+    lines = list(render({"policy": policy}))
+    yield comment(_POLICY) + (lines if enabled else comment(_NO_POLICY) + [f"# {line}" for line in lines])
+    yield [*comment(_SCOPE), *render({"scope": {"exclude": list(_exclusions())}})]
+
+
+def _region(survey: Survey) -> Entries:
+    fields = Region.model_fields
+    return {key: survey.region.get(key, MISSING) for key in fields if key in survey.region or fields[key].is_required()}
+
+
+def _underlay(surveys: Sequence[Survey]) -> Entries:
+    nodes = [node for survey in surveys for node in survey.nodes]
+    clouds = {CLOUDS.get(node["spec"].get("providerID", "").partition(":")[0]) for node in nodes}
+    mtu = GCP_MTU if "gcp" in clouds else UnderlayPlan.path_mtu
+    cloud = clouds.pop() if len(clouds) == 1 else None
+    entries = {
+        "cloud": observed(cloud, "the Nodes' providerID") if cloud else assumed("other", "or aws, azure, gcp"),
+        "path_mtu": assumed(mtu, "the usual MTU between regions"),
+    }
+    if cloud and not any(survey.node_values("node-role.kubernetes.io/control-plane") for survey in surveys):
+        entries["open_ports"] = assumed([], "the nodes of managed clusters need no SSH access")
+    return entries
+
+
+def _exclusions() -> Iterator[str | Entry]:
+    """Yield the requirements of the default scope that need access that only the user can give, under headings."""
+    catalogue = load_catalogue()
+    default = (each for each in catalogue.requirements if Capability.DISRUPTION not in each.needs)
+    groups = {
+        "Needs a SQL login. Set database.access": [each.id for each in default if Capability.DATABASE in each.needs],
+        "Needs `update` on policies. Apply `meshproof rbac --policy-dry-run`": ["NET-POL-022"],
+    }
+    for step, identifiers in groups.items():
+        yield f"{step}, then remove:"
+        yield from (Entry(identifier, catalogue.get(identifier).title) for identifier in identifiers)

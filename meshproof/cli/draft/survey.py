@@ -1,0 +1,99 @@
+"""What has been read from one cluster so far."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from ipaddress import IPv4Network
+
+from meshproof.analysis.parsers.corefile import Corefile
+from meshproof.cli.draft.document import Entries
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import command_of
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.nodes import list_nodes
+from meshproof.kube.redaction import redact
+from meshproof.probes.observers.inventory import TERMINAL_PHASES
+
+K3S_ARGUMENTS = "k3s.io/node-args"
+_COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-proxy")
+
+
+@dataclass
+class Survey:
+    """A cluster's objects and the entries derived from them. `cluster.region` is the name of its context.
+
+    Attributes:
+        region: its item of `regions`; `cni`, `dns` and `database` are merged with those of the other clusters.
+        used: by the key of a CIDR in `region`, the addresses and blocks that the CIDR must contain.
+        members: the database's pods.
+        problems: what could not be read or is not supported.
+    """
+
+    cluster: Cluster
+    nodes: list[KubeObject] = field(default_factory=list)
+    pods: list[KubeObject] = field(default_factory=list)
+    services: list[KubeObject] = field(default_factory=list)
+    members: list[KubeObject] = field(default_factory=list)
+    corefile: Corefile = field(default_factory=lambda: Corefile(()))
+    region: Entries = field(default_factory=dict)
+    cni: Entries = field(default_factory=dict)
+    dns: Entries = field(default_factory=dict)
+    database: Entries = field(default_factory=dict)
+    used: dict[str, list[IPv4Network]] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
+
+    @property
+    def context(self) -> str:
+        """The kubeconfig context."""
+        return self.cluster.region
+
+    @contextmanager
+    def reading(self, what: str) -> Iterator[None]:
+        """Record a failed request or a malformed value as a problem, and continue after the block."""
+        try:
+            yield
+        except (ProbeError, ValueError) as error:
+            denied = isinstance(error, ApiError) and error.status == HTTPStatus.FORBIDDEN
+            remedy = "; grant that RBAC permission, or enter the values yourself" if denied else ""
+            self.problems.append(redact(f"cannot read {what}: {error}{remedy}"))
+
+    def read_inventory(self) -> None:
+        """List the supported nodes, the pods that have not terminated, and the Services."""
+        with self.reading("nodes"):
+            self.nodes = list_nodes(self.cluster)
+        with self.reading("pods"):
+            pods = self.cluster.items("/api/v1/pods")
+            self.pods = [pod for pod in pods if pod.get("status", {}).get("phase") not in TERMINAL_PHASES]
+        with self.reading("Services"):
+            self.services = self.cluster.items("/api/v1/services")
+
+    def labelled(self, label: str) -> list[KubeObject]:
+        """Return the pods with a label, "key=value"."""
+        key, _, value = label.partition("=")
+        return [pod for pod in self.pods if labels_of(pod).get(key) == value]
+
+    def node_values(self, key: str) -> set[str]:
+        """Return the values of a node label or annotation."""
+        metadata = (labels_of(node) | (node["metadata"].get("annotations") or {}) for node in self.nodes)
+        return {each[key] for each in metadata if key in each}
+
+    def cidr_flag(self, name: str) -> list[str]:
+        """Return the CIDRs in a flag of k3s or of a Kubernetes component's pod. GKE starts kube-proxy in a shell."""
+        commands = [
+            " ".join(command_of(container))
+            for pod in self.pods
+            if pod["metadata"]["namespace"] == "kube-system" and pod["metadata"]["name"].startswith(_COMPONENTS)
+            for container in pod["spec"]["containers"]
+        ]
+        text = "\n".join([*commands, *sorted(self.node_values(K3S_ARGUMENTS))])
+        match = re.search(rf'--{name}[= ",]+((?:[\da-f.:]+/\d+,?)+)', text)
+        return match[1].split(",") if match else []
+
+
+def labels_of(item: KubeObject) -> dict[str, str]:
+    """Return an object's labels."""
+    return item["metadata"].get("labels") or {}

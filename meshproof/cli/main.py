@@ -1,0 +1,98 @@
+"""The entry point: dispatch to a module of `meshproof.cli.commands` and turn errors into exit codes."""
+
+from collections.abc import Sequence
+from importlib import import_module
+
+import click
+
+from meshproof.model.version import VERSION
+from meshproof.provision.errors import ProvisionError
+from meshproof.reporting.errors import ReportError
+
+COMMANDS = {
+    "Verify": {
+        "init": "Draft an environment file from running clusters.",
+        "validate": "Check an environment file without contacting a cluster.",
+        "rbac": "Print the RBAC manifest that an environment file needs.",
+        "doctor": "Check access to the clusters, and show what a run would test.",
+        "outage": "Show the outages that a run would inject, and their predicted impact.",
+        "run": "Verify an environment and write the reports.",
+        "replay": "Judge a recording again, without a cluster.",
+        "demo": "Show the reports for a recording of a broken mesh.",
+        "report": "Rebuild the reports of a run, and build its Allure report.",
+        "explain": "Describe a requirement, or list them.",
+        "heal": "Undo the outages and delete the pods of a killed run.",
+        "cloud-facts": "Export VPC, route and security group data from AWS or Azure.",
+        "policy": "Lint network policy manifests.",
+    },
+    "Automate": {
+        "nightly": "Run, then sign and publish the results.",
+        "diff": "Show what changed between two runs.",
+        "sign": "Sign the checksums of a run with an SSH key.",
+        "verify": "Check the checksums and the signature of a run.",
+        "upload": "Upload a run to S3.",
+    },
+    "Provision": {
+        "plan": "Show what `up` would create, and its estimated cost.",
+        "up": "Create clusters on AWS, Azure or your own machines.",
+        "status": "Show the state of a provisioned environment.",
+        "down": "Delete a provisioned environment.",
+        "reap": "Delete expired environments.",
+        "addons": "Install the CNI, DNS and CockroachDB in existing clusters.",
+        "lab": "Manage multi-region labs on this machine.",
+    },
+    "Shell": {"completion": "Print the completion script for bash, zsh or fish."},
+}
+"""Summaries by help section and command. Command `a-b` is the function `a_b` in `meshproof.cli.commands.a_b`."""
+
+
+class LazyGroup(click.Group):
+    """Lists placeholders for help and completion, and imports only the command that is invoked."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Replace the placeholder with the command."""
+        name, command, remaining = super().resolve_command(ctx, args)
+        if name is not None:
+            identifier = name.replace("-", "_")
+            command = getattr(import_module(f"meshproof.cli.commands.{identifier}"), identifier)
+        return name, command, remaining
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by section."""
+        for title, summaries in COMMANDS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(11), summary) for name, summary in summaries.items()])
+
+
+@click.group(
+    cls=LazyGroup,
+    commands=[click.Command(name, short_help=text) for section in COMMANDS.values() for name, text in section.items()],
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120, "show_default": True},
+)
+@click.version_option(VERSION, message="%(prog)s %(version)s")
+def cli() -> None:
+    """Network verification and conformance tests for multi-region Kubernetes."""
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run one command and return its exit code: 4 for a usage or environment error, as in pytest; 130 after Ctrl-C."""
+    try:
+        return int(cli.main(arguments, prog_name="meshproof", standalone_mode=False) or 0)
+    except click.UsageError as error:
+        error.show()
+        return int((error.ctx.meta if error.ctx else {}).get("usage_exit_code", ProvisionError.exit_code))
+    except ProvisionError as error:
+        click.echo(error, err=True)
+        return error.exit_code
+    except ReportError as error:
+        click.echo(error, err=True)
+        return ProvisionError.exit_code
+    except OSError as error:
+        if error.filename is None:
+            raise
+        click.echo(f"{error.filename}: {error.strerror}; check the path and its permissions", err=True)
+        return ProvisionError.exit_code
+    except click.Abort:
+        return 130

@@ -1,0 +1,63 @@
+"""Start pytest on the suites, for `run`, `replay` and `nightly`."""
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NoReturn
+
+import click
+
+_PACKAGE = Path(__file__).parents[1]
+
+PASS_THROUGH = {"ignore_unknown_options": True}
+
+REPORT_OPTIONS = (
+    click.Option(
+        ["--requirement"],
+        metavar="ID|AREA",
+        multiple=True,
+        help="Check only this requirement (NET-ADDR-003) or area (NET-ADDR). Repeatable.",
+    ),
+    click.Option(
+        ["--gate"], type=click.Choice(["must", "all"]), help="With all, SHOULD requirements decide the exit code too."
+    ),
+    click.Option(["--reports"], type=click.Path(file_okay=False), default="reports", help="Where to write reports."),
+)
+
+OUTAGE_OPTIONS = (
+    click.Option(
+        ["--outages"], type=click.Choice(["needed", "all"]), help="With all, inject every mode in each region."
+    ),
+    click.Option(["--outage"], metavar="NAME", multiple=True, help="Inject only this outage. Repeatable."),
+    click.Option(["--region"], metavar="NAME", help="Inject outages only into this region."),
+    click.Option(
+        ["--accept-quorum-loss"],
+        metavar="DATABASE|system|all",
+        multiple=True,
+        help="Inject an outage although it makes this data unavailable. Repeatable.",
+    ),
+)
+
+
+def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> NoReturn:
+    """Replace this process with pytest, so that it receives signals directly and sets the exit code."""
+    os.execv(sys.executable, pytest_command(options, arguments))  # noqa: S606
+
+
+def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> list[str]:
+    """Return the command line, and set the environment variable that it needs.
+
+    Args:
+        options: values of long options, by click's parameter name.
+        arguments: passed on unchanged.
+    """
+    command = [sys.executable, "-P", "-m", "pytest", str(_PACKAGE / "suites"), "-c", str(_PACKAGE / "pytest.ini")]
+    command += ["-p", "meshproof.fixtures.plugin", "-o", "pythonpath="]  # only a clone has conftest.py
+    for name, given in options.items():
+        flag = f"--{name.replace('_', '-')}"
+        values = given if isinstance(given, tuple) else (given,)
+        command += [flag if value is True else f"{flag}={value}" for value in values if value not in (None, False)]
+    # The cache and assertion rewriting would write into site-packages. The variable also reaches nested pytest runs.
+    os.environ["PYTEST_ADDOPTS"] = f"-p no:cacheprovider --assert=plain {os.environ.get('PYTEST_ADDOPTS', '')}"
+    return [*command, *arguments]

@@ -1,0 +1,101 @@
+"""Wait, once per run, until the database is fully replicated or stops making progress."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import closing
+from datetime import timedelta
+from functools import cache
+from typing import TYPE_CHECKING
+
+from filelock import FileLock
+from tenacity import RetryCallState, Retrying, retry_if_result, wait_fixed
+
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.model.fleet import Capability
+from meshproof.model.formatting import format_list
+from meshproof.storage.files import write_json
+from meshproof.storage.run_folder import Run
+
+if TYPE_CHECKING:
+    from meshproof.probes.database.interface import DatabaseAdapter
+    from meshproof.probes.runtime.mesh import Mesh
+    from meshproof.probes.runtime.probe_pods import ProbeSet
+
+REPLICATION_TIMEOUT = timedelta(seconds=60)
+"""Time allowed for a database that was started together with its environment."""
+
+STALL_TIMEOUT = timedelta(seconds=15)
+"""If the status is unchanged for this long, stop waiting and judge the database as it is."""
+
+PARTITION_CHECK_DELAY = timedelta(seconds=1)
+"""Time to wait before checking whether a partition prevents replication."""
+
+POLL_INTERVAL = 0.3
+"""Seconds between status polls."""
+
+SETTLED = "database.settled"
+"""The file in facts/ that caches the result of `settle`."""
+
+
+def wait_for_replication(database: DatabaseAdapter, should_abort: Callable[[], bool] = lambda: False) -> str:
+    """Wait until the database is fully replicated or stalls. Return what is still missing, or "".
+
+    Args:
+        database: the database to poll.
+        should_abort: returns True if waiting is futile. Not called before PARTITION_CHECK_DELAY.
+    """
+    start = time.monotonic()
+    missing, since = "", start
+
+    def should_stop(state: RetryCallState) -> bool:
+        nonlocal missing, since
+        now, status = time.monotonic(), state.outcome.result() if state.outcome else ""
+        if status != missing:
+            missing, since = status, now
+        if now - start >= REPLICATION_TIMEOUT.total_seconds() or now - since >= STALL_TIMEOUT.total_seconds():
+            return True
+        return now - start >= PARTITION_CHECK_DELAY.total_seconds() and should_abort()
+
+    attempts = Retrying(
+        retry=retry_if_result(bool),
+        wait=wait_fixed(POLL_INTERVAL),
+        stop=should_stop,
+        retry_error_callback=lambda _state: missing,
+    )
+    return str(attempts(database.unhealthy_reason))
+
+
+def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], Partitions]) -> str:
+    """Wait for the fleet's database, if it has one. All processes of a run share one wait and its result.
+
+    Returns:
+        The reason if a network partition prevents full replication; otherwise "", even if the database is degraded.
+    """
+    if Capability.DATABASE not in mesh.fleet.capabilities:
+        return ""
+    from meshproof.probes.database.factory import open_database
+    from meshproof.probes.database.tunnel import Tunnels
+
+    result_file = run.facts / SETTLED
+    with FileLock(run.facts / f".{SETTLED}.lock"):
+        if not result_file.exists():
+            tunnels = Tunnels(mesh, probe_set)
+            with closing(open_database(mesh, probe_set, tunnels)) as database:
+                tunnels.start()
+                write_json(result_file, _wait(database, mesh, partitions))
+        return str(json.loads(result_file.read_text(encoding="utf-8")))
+
+
+def _wait(database: DatabaseAdapter, mesh: Mesh, partitions: Callable[[], Partitions]) -> str:
+    regions = [region.name for region in mesh.fleet.plan.regions]
+    components = cache(lambda: partitions().components(regions))
+    missing = wait_for_replication(database, lambda: mesh.cancelled or len(components()) > 1)
+    if not missing or len(components()) == 1:
+        return ""
+    return (
+        f"the mesh is split into {len(components())} partitions ({'; '.join(map(format_list, components()))}), "
+        f"so the database cannot be fully replicated: {missing}"
+    )

@@ -1,0 +1,242 @@
+"""Gather facts from a live environment: set it up, deploy the probe pods, run the observers and clean up."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from datetime import timedelta
+from functools import cached_property
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from tenacity import Retrying, retry_if_result, wait_fixed
+
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.gathering import database_readiness
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.facts import CloudNetworks
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.journal import Journal, journal_of, run_journal, run_journals
+from meshproof.provision.outages.probe_pods import DeleteProbePods
+from meshproof.provision.progress import Progress
+from meshproof.provision.provider import Provider, allow_disruption, provider_for
+from meshproof.storage.facts import facts_file, read_facts
+from meshproof.storage.files import write_json, write_text
+from meshproof.storage.locks import hold_pod_ip_lock
+from meshproof.storage.run_folder import ENVIRONMENT, Run
+from meshproof.storage.selection import read_selection
+from meshproof.storage.serialization import from_json, to_json
+
+if TYPE_CHECKING:
+    from meshproof.probes.runtime.mesh import Mesh
+    from meshproof.provision.environment.model import Environment
+
+READY_TIMEOUT = timedelta(seconds=90)
+
+DATABASE_FAMILIES = frozenset({"database", "database_ports", "tls", "workloads"})
+"""Families that must wait for a newly started database."""
+
+IDLE_REQUIREMENT = "NET-POD-020"
+
+NODE_POLL_INTERVAL = timedelta(milliseconds=100)
+
+
+class LiveSource:
+    """A source of facts backed by running clusters and probe pods, whose lifetime `outage_time` extends."""
+
+    live = True
+
+    def __init__(
+        self,
+        environment: Environment,
+        *,
+        keep: bool = False,
+        disruption: str | None = None,
+        policy_sweep: str = "sample",
+        outage_time: Callable[[Fleet], timedelta] = lambda _fleet: timedelta(0),
+    ) -> None:
+        self.environment = environment.name
+        self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
+        self._config = environment
+        self._keep = keep
+        self._disruption = disruption
+        self._policy_sweep = policy_sweep
+        self._outage_time = outage_time
+        self._undo: list[Callable[[], None]] = []
+        self._heal: Callable[[], object] = tuple
+        self._mesh: Mesh | None = None
+
+    @cached_property
+    def provider(self) -> Provider:
+        """The provider of the environment."""
+        return provider_for(self._config)
+
+    def open(self, run: Run, progress: Progress) -> Fleet:
+        """Set up the environment, and deploy the probe pods while waiting for it to become ready."""
+        from meshproof.probes.runtime.identity import identify_clusters
+
+        folder = run.folder / ENVIRONMENT
+        folder.mkdir(mode=0o700, exist_ok=True)
+        executor = ThreadPoolExecutor(thread_name_prefix="setup")
+        try:
+            config = self._config
+            needs = frozenset[Capability]().union(*(check.needs for check in read_selection(run)))
+            if Capability.DATABASE_WORKLOAD in needs:  # a provider that deploys the database also provides the login
+                needs |= {Capability.DATABASE}
+            if self._keep:
+                config = self.provider.persist(config, progress=progress, needs=needs)
+            fleet = self.provider.up(config, folder=folder, progress=progress, needs=needs)
+            self._undo.append(lambda: self.provider.down(fleet))
+            journal = journal_of(fleet)
+            self._heal = journal.heal_abandoned
+            journal.heal()  # an outage left by an earlier run would fail every check
+            if self._disruption is not None:
+                fleet = allow_disruption(fleet, self._disruption)
+            fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
+            ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
+            identities = executor.submit(identify_clusters, self.mesh(run, fleet))
+            executor.submit(
+                import_module, "meshproof.probes.observers"
+            )  # takes a second, while the setup waits for the API
+            self._deploy_probes(run, fleet, progress, environment_ready=ready)
+            progress.stage("routes and sessions")
+            ready.result()
+            if any(check.requirement == IDLE_REQUIREMENT for check in read_selection(run)):
+                self._open_idle_connections(run, fleet)
+        finally:
+            executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
+        return replace(fleet, identities=identities.result())
+
+    def close(self, run: Run) -> None:
+        """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
+        undo, self._undo = ([], []) if self._keep else (self._undo, [])
+        errors = []
+        # Heal first, even with --keep: a crashed worker may have left an outage in effect.
+        for step in (self._heal, *reversed(undo)):
+            try:
+                step()
+            except Exception as error:
+                errors.append(error)
+        if self._mesh is not None:
+            run.retries.mkdir(exist_ok=True)
+            write_json(run.retries / f"{os.getpid()}.json", self._mesh.retries)
+            self._mesh.close()
+            self._mesh = None
+        if errors:
+            raise errors[0]
+
+    def cancel(self) -> None:
+        """Abort the observers. The teardown's deletions still work."""
+        if self._mesh is not None:
+            self._mesh.cancel()
+
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
+        """Wait for the database. A partitioned database is not queried, because every query would time out."""
+        if family not in DATABASE_FAMILIES:
+            return
+        reason = database_readiness.settle(run, self.mesh(run, fleet), self.probe_set(run), partitions)
+        if reason and family == "database":
+            raise RequirementInconclusive(reason)
+
+    def observe(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Gather one family: `networks` from the provider, all others from their observers."""
+        if family == "networks":
+            return self.provider.networks(fleet)
+        from meshproof.probes.observers import observe
+        from meshproof.probes.observers.policy.pods import uses_every_node
+
+        probe_set = self.probe_set(run)
+        with ExitStack() as locks:
+            if family == "enforcement" and uses_every_node(probe_set):
+                locks.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
+            return observe(family, self.mesh(run, fleet), probe_set)
+
+    def mesh(self, run: Run, fleet: Fleet) -> Mesh:
+        """Return this process's cluster clients."""
+        if self._mesh is None:
+            from meshproof.probes.runtime.mesh import Mesh
+
+            self._mesh = Mesh(fleet, run.id, lambda: self._networks(run, fleet))
+            self._mesh.port_scan_width = self._policy_sweep
+        return self._mesh
+
+    def _networks(self, run: Run, fleet: Fleet) -> CloudNetworks:
+        """Return the VPC facts from the run folder, or else from the provider."""
+        path = facts_file(run.facts, "networks")
+        return read_facts(path, CloudNetworks) if path.exists() else self.provider.networks(fleet)
+
+    def probe_set(self, run: Run) -> ProbeSet:
+        """Return the probe pods that the controller deployed."""
+        return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
+
+    def _open_idle_connections(self, run: Run, fleet: Fleet) -> None:
+        from meshproof.probes.observers.reachability.idle import open_idle_connections
+
+        if Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
+            open_idle_connections(self.mesh(run, fleet), self.probe_set(run))
+
+    def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
+        from meshproof.kube.errors import ProbeError
+        from meshproof.probes.runtime import deploy, preflight
+
+        try:
+            mesh, ttl = self.mesh(run, fleet), deploy.POD_TTL + self._outage_time(fleet)
+            progress.stage("RBAC permissions")
+            preflight.check(mesh)
+            deploy.delete_expired(mesh)
+            progress.stage("nodes")
+            wait_for_nodes(mesh, environment_ready)
+            progress.stage("probe pods")
+            journal = journal_probes(fleet, deploy.run_label(run.id))
+            deployed = deploy.create_probe_pods(mesh, fleet.probes_per_node, ttl)
+
+            def remove() -> None:
+                deploy.remove(mesh, deployed)
+                with suppress(OSError):
+                    journal.path.unlink()
+
+            self._undo.append(remove)
+            write_text(run.probes, to_json(deploy.wait_ready(mesh, deployed)))
+        except ProbeError as error:
+            # If the environment itself failed, report that instead of the resulting API error.
+            environment_error = environment_ready.exception() if environment_ready.done() else None
+            raise environment_error or ProvisionError(str(error), where=self.environment) from error
+
+
+def journal_probes(fleet: Fleet, run: str) -> Journal:
+    """Delete the probe pods of killed runs, and record this run so that `heal` or the next run can do the same.
+
+    Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
+    """
+    for earlier in run_journals(fleet):
+        with suppress(OutageError):
+            earlier.heal_abandoned()
+    journal = run_journal(fleet, run)
+    remedies = tuple(
+        DeleteProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters
+    )
+    with suppress(OutageError):
+        journal.write(fleet.plan.name, f"run {run}", remedies)
+    return journal
+
+
+def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
+    """Wait until every planned node is Ready or the provider's readiness wait has ended."""
+    from meshproof.probes.runtime.deploy import is_ready
+
+    def nodes_ready() -> bool:
+        nodes_by_region = mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
+        counts = {region: sum(map(is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)}
+        return all(counts.get(region.name, 0) >= region.node_count for region in mesh.fleet.plan.regions)
+
+    wait = Retrying(
+        retry=retry_if_result(lambda ready: not ready),
+        wait=wait_fixed(NODE_POLL_INTERVAL),
+    )
+    wait(lambda: environment_ready.done() or nodes_ready())

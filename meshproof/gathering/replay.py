@@ -1,0 +1,93 @@
+"""Recordings: `--record` saves the facts of a run, and `--replay` uses them as its source."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.gathering.source import Source
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.fleet import Fleet
+from meshproof.provision.progress import Progress
+from meshproof.storage.facts import RECORDED, facts_file
+from meshproof.storage.files import write_files, write_text
+from meshproof.storage.manifest import Provenance, verify_manifest, write_manifest
+from meshproof.storage.run_folder import Run
+from meshproof.storage.serialization import from_json, to_json
+
+
+class RecordingError(Exception):
+    """A recording is missing, modified or in an unsupported format."""
+
+
+class Recording:
+    """A source of facts backed by the files of an earlier run. It contacts no cluster."""
+
+    live = False
+
+    def __init__(self, folder: Path) -> None:
+        fleet = folder / "fleet.json"
+        if not fleet.is_file():
+            raise RecordingError(f"--replay {folder}: not a recording (expected fleet.json and facts/)")
+        self._folder = folder
+        try:
+            self.provenance = Provenance(folder, verify_manifest(folder))
+            self._fleet = from_json(Fleet, fleet.read_bytes())
+        except (OSError, ValueError) as error:
+            problem = str(error).splitlines()[0]
+            raise RecordingError(f"--replay {folder}: {problem}; replay an unmodified copy") from None
+        for path in sorted(folder.glob("facts/*.json")):
+            if path != (expected := facts_file(path.parent, path.stem)) and not expected.exists():
+                raise RecordingError(
+                    f"--replay {folder}: expected facts/{expected.name}, found {path.name}; "
+                    "compress it with gzip, or record again if an earlier version wrote it"
+                )
+        self.environment = self._fleet.plan.name
+        self.title = f"{self.environment} ({self.provenance.label})"
+
+    def open(self, run: Run, progress: Progress) -> Fleet:
+        """Copy the recorded facts into the run folder, where the fact cache reads them."""
+        files = (path for pattern in RECORDED for path in self._folder.glob(f"facts/{pattern}"))
+        write_files({run.facts / path.name: path.read_bytes() for path in files})
+        return self._fleet
+
+    def close(self, run: Run) -> None:
+        """Do nothing: a recording holds no resources."""
+
+    def cancel(self) -> None:
+        """Do nothing: a recording runs no observer."""
+
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
+        """Do nothing: a recording is static."""
+
+    def observe(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Raise RequirementInconclusive: this is only called for a family that was not recorded."""
+        raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts")
+
+
+def record(run: Run, fleet: Fleet, folder: Path) -> None:
+    """Save the facts of a run for ``--replay``, without cluster and database access details."""
+    folder.mkdir(parents=True, exist_ok=True)
+    handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
+    identities = tuple(replace(identity, server=None, user=None) for identity in fleet.identities)
+    sanitized = replace(
+        fleet, clusters=handles, identities=identities, state_dir=None, vantage_points=(), database=None
+    )
+    write_text(folder / "fleet.json", to_json(sanitized))
+    (folder / "facts").mkdir(exist_ok=True)
+    for pattern in RECORDED:
+        for stale in (folder / "facts").glob(pattern):  # stale files would mask families missing from this run
+            stale.unlink()
+        for facts in run.facts.glob(pattern):
+            shutil.copy(facts, folder / "facts" / facts.name)
+
+
+def write_run_manifest(folder: Path, run: Run, source: Source) -> None:
+    """Write the manifest of a run folder or recording. A replay passes on the identity of the original run."""
+    if not isinstance(source, Recording):
+        write_manifest(folder, run.id, run.started)
+    elif original := source.provenance.manifest:
+        write_manifest(folder, original.run, original.start)

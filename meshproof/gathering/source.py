@@ -1,0 +1,44 @@
+"""The interface that a live environment and a recording share as sources of facts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.model.fleet import Fleet
+from meshproof.provision.progress import Progress
+from meshproof.storage.run_folder import Run
+
+
+class Source(Protocol):
+    """A source of facts. The controller opens and closes it; any process may call `observe`.
+
+    Attributes:
+        environment: the environment name.
+        title: a short description for the session header.
+        live: whether checks can access the clusters.
+    """
+
+    environment: str
+    title: str
+    live: bool
+
+    def open(self, run: Run, progress: Progress) -> Fleet:
+        """Set up the environment. Raises ProvisionError; `close` is called even then."""
+
+    def close(self, run: Run) -> None:
+        """Undo `open`, even if it failed midway. Idempotent."""
+
+    def cancel(self) -> None:
+        """Make the observers that are running in this process fail soon. Their cleanup still works."""
+
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
+        """Wait until the state that a family describes is stable.
+
+        Raises:
+            RequirementInconclusive: a network partition makes gathering the family futile.
+        """
+
+    def observe(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Gather one fact family, bypassing the cache."""

@@ -1,0 +1,357 @@
+"""The Kubernetes API client: objects as plain JSON, container logs, watch and exec, with retries and deadlines."""
+
+from __future__ import annotations
+
+import json
+import re
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from concurrent.futures import CancelledError
+from contextlib import ExitStack, closing, contextmanager, suppress
+from datetime import timedelta
+from functools import partial
+from http import HTTPStatus
+from typing import Any, TypeAlias
+
+from urllib3 import BaseHTTPResponse, Timeout
+from urllib3.exceptions import HTTPError, ProtocolError, ReadTimeoutError, SSLError
+
+from meshproof.kube.errors import (
+    ApiError,
+    ApiTlsError,
+    ApiUnreachable,
+    DeadlineExceeded,
+    ExecFailed,
+    KubeconfigError,
+    PodGone,
+    suppress_status,
+)
+from meshproof.kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, run_to_completion
+from meshproof.kube.multiplex import MultiplexedStream
+from meshproof.kube.retries import RequestPolicy
+from meshproof.kube.transport import Transport, retry_after, status_message
+from meshproof.model.fleet import ClusterHandle
+
+KubeObject: TypeAlias = dict[str, Any]
+
+MAX_CONCURRENT_EXECS = 8
+"""Per cluster. More add no throughput; with 32, a real node completed only 2 per second.
+
+A persistent command counts only while it is being started.
+"""
+
+LOG_TIMESTAMP = re.compile(r"^\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d) ", re.MULTILINE)
+"""The kubelet's line prefix with `timestamps=true`. It has a fixed width, so it sorts as text."""
+
+REVIEW_GROUPS = ("/apis/authentication.k8s.io/", "/apis/authorization.k8s.io/")
+"""A POST to these asks a question and stores nothing."""
+
+SEVERAL_CONTAINERS = re.compile(r"a container name must be specified .*choose one of: \[([^\s\]]+)")
+
+
+class Cluster:
+    """One region's API server. Thread-safe. Requests raise ApiError, after the retries that `policy` allows.
+
+    Attributes:
+        server: the API server's URL.
+        authorities: the trusted CA certificates as PEM; "" for the system's.
+        description: region, server, proxy and context, for messages.
+        policy: the timeout and retries of its requests.
+
+    Raises:
+        KubeconfigError: the context cannot be used.
+    """
+
+    def __init__(self, handle: ClusterHandle) -> None:
+        try:
+            self._transport = transport = Transport(handle.kubeconfig, handle.context)
+        except KubeconfigError as error:
+            pod_id = f"region {handle.region}: kubeconfig {handle.kubeconfig}"
+            raise KubeconfigError(f"{pod_id}: context {handle.context!r} cannot be used: {error}") from None
+        self.region, self.server, self.ca_bundle = handle.region, transport.server, transport.ca_bundle
+        proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
+        self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
+        self.policy = RequestPolicy(handle.request_timeout)
+        self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
+        self._streams: dict[tuple[str, str], MultiplexedStream] = {}
+        self._streams_lock = threading.Lock()
+        self._cancelled = False
+
+    def close(self) -> None:
+        """Close all idle connections and streams."""
+        while self._streams:
+            self._streams.popitem()[1].close()
+        self._transport.close()
+
+    def cancel(self) -> None:
+        """Make `create` and `exec_persistent`, pending or later, raise CancelledError. Cleanup remains possible."""
+        self._cancelled = True
+        self.policy.cancel()
+        for stream in list(self._streams.values()):
+            stream.abort()
+
+    def _raise_if_cancelled(self) -> None:
+        if self._cancelled:
+            raise CancelledError
+
+    def get(self, path: str, **query: str) -> KubeObject:
+        """Return the object at an API path."""
+        return self._request("GET", path, query)
+
+    def items(self, path: str, **query: str) -> list[KubeObject]:
+        """List the items of a collection."""
+        return self.get(path, **query).get("items") or []
+
+    def has_namespace(self, name: str) -> bool:
+        """Return whether the namespace exists."""
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            self.get(f"/api/v1/namespaces/{name}")
+            return True
+        return False
+
+    def create(self, path: str, body: KubeObject, **query: str) -> KubeObject:
+        """Create an object in that collection."""
+        self._raise_if_cancelled()
+        return self._request("POST", path, query, body)
+
+    def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:
+        """Replace the object at that path."""
+        return self._request("PUT", path, query, body)
+
+    def patch(self, path: str, changes: KubeObject) -> KubeObject:
+        """Apply a JSON merge patch (RFC 7396)."""
+        return self._request("PATCH", path, {}, changes)
+
+    def delete(self, path: str, *, grace_seconds: int | None = None) -> None:
+        """Delete an object and its dependents, if it exists. By default a pod gets its own grace period."""
+        options: KubeObject = {"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}
+        if grace_seconds is not None:
+            options["gracePeriodSeconds"] = grace_seconds
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            self._request("DELETE", path, {}, options)
+
+    def text(self, path: str, **query: str) -> str:
+        """Read a container log.
+
+        A log has no length or end marker, and status 200 is sent before its first line. To detect truncation, its last
+        line is requested first: the log has to reach that line's timestamp.
+
+        Raises:
+            ApiError: it could not be read, or not to its end.
+        """
+        return self.policy.call(partial(self._whole_log, path, query | {"timestamps": "true"}))
+
+    def _whole_log(self, path: str, query: dict[str, str]) -> str:
+        last = self._text(path, query | {"tailLines": "1"})
+        log = self._text(path, query)
+        newer = max(LOG_TIMESTAMP.findall(log), default="") > max(LOG_TIMESTAMP.findall(last), default="")
+        if last not in log and not newer:
+            raise ApiError(self.region, f"GET {path}", 0, "the log is truncated")
+        return LOG_TIMESTAMP.sub("", log)
+
+    def _text(self, path: str, query: Mapping[str, str]) -> str:
+        return self._send("GET", path, query, None).data.decode("utf-8", "replace")
+
+    def watch(self, path: str, *, within: timedelta, since: str = "", **query: str) -> Iterator[tuple[str, KubeObject]]:
+        """Yield (event type, object) for each change after the resourceVersion `since`, until `within` has elapsed.
+
+        Without `since`, every existing object comes first, as "ADDED". An expired version is an ApiError 410.
+        """
+        deadline = deadline_in(within)
+        if not since:
+            listed = self.get(path, **query)
+            yield from (("ADDED", item) for item in listed.get("items") or [])
+            since = listed["metadata"]["resourceVersion"]
+        while (remaining := deadline - time.monotonic()) > 0:
+            query |= {"watch": "true", "resourceVersion": since, "timeoutSeconds": str(int(remaining) + 1)}
+            response = self.policy.call(partial(self._send, "GET", path, query, None, stream_for=remaining))
+            with self._api_errors(f"watch {path}"), suppress(ReadTimeoutError, ProtocolError), response:
+                for event in map(json.loads, filter(bytes.strip, response)):
+                    resource = event["object"]
+                    if event["type"] == "ERROR":
+                        raise ApiError(
+                            self.region, f"watch {path}", resource.get("code", 0), resource.get("message", "")
+                        )
+                    since = resource["metadata"]["resourceVersion"]
+                    yield event["type"], resource
+
+    def _request(self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None = None) -> KubeObject:
+        def attempt() -> KubeObject:
+            data = self._send(method, path, query, body).data
+            with suppress(ValueError):
+                if isinstance(document := json.loads(data), dict):
+                    return document
+            raise ApiError(self.region, f"{method} {path}", 0, "the response is not a JSON object")
+
+        read_only = method == "GET" or "dryRun" in query or path.startswith(REVIEW_GROUPS)
+        return self.policy.call(attempt, read_only=read_only)
+
+    def _send(
+        self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream_for: float = 0
+    ) -> BaseHTTPResponse:
+        """Send one request. The body of a successful response that streams for some seconds is left unread."""
+        seconds = self.policy.timeout.total_seconds()
+        timeout = Timeout(connect=seconds / 3, total=seconds + stream_for)
+        with self._api_errors(f"{method} {path}"):
+            response = self._transport.request(method, path, query, body, timeout=timeout, stream=bool(stream_for))
+            if response.status >= HTTPStatus.MULTIPLE_CHOICES:
+                reason, delay = status_message(response.data), retry_after(response.headers)
+                raise ApiError(self.region, f"{method} {path}", response.status, reason, delay)
+        return response
+
+    @contextmanager
+    def _api_errors(self, request: str) -> Iterator[None]:
+        try:
+            yield
+        except KubeconfigError as error:
+            raise ApiError(self.region, request, 0, f"no credentials: {error}") from None
+        except SSLError as error:
+            raise ApiTlsError(self.region, request, 0, str(error)) from None
+        except HTTPError as error:
+            raise ApiUnreachable(self.region, request, 0, str(error)) from None
+        except (json.JSONDecodeError, UnicodeDecodeError) as error:
+            raise ApiError(self.region, request, 0, str(error)) from None
+
+    def exec(
+        self,
+        namespace: str,
+        pod: str,
+        command: list[str],
+        *,
+        within: timedelta = timedelta(0),
+        stdin: bytes = b"",
+        container: str | None = None,
+        on_stdout: StdoutHandler | None = None,
+        read_only: bool = True,
+    ) -> ExecResult:
+        """Run a command in a pod, by default in its first container, and wait for it to exit. Stdin stays open.
+
+        `within` is the time that the command may spend waiting; the policy's timeout is added to it. A command that
+        must not run twice is not `read_only`.
+
+        Raises:
+            PodGone: the pod was deleted or has terminated.
+            DeadlineExceeded: it did not finish in time.
+            ExecFailed: the stream could not be opened, or broke; or see `run_to_completion`.
+        """
+        run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, on_stdout=on_stdout)
+        return self.policy.call(partial(run_to_completion, f"{self.region}/{pod}", command, run), read_only=read_only)
+
+    def _exec(
+        self,
+        namespace: str,
+        pod: str,
+        command: list[str],
+        *,
+        within: timedelta,
+        stdin: bytes,
+        container: str | None,
+        on_stdout: StdoutHandler | None,
+    ) -> ExecResult:
+        with (
+            self._execs,  # first, because waiting for other commands must not count against this one
+            self._exec_errors(namespace, pod, within) as (path, deadline),
+            closing(self._open(path, command, deadline, container, stdin=bool(stdin))) as stream,
+        ):
+            stream.write(stdin, deadline)
+            return stream.wait(deadline, on_stdout)
+
+    def exec_persistent(
+        self,
+        namespace: str,
+        pod: str,
+        command: list[str],
+        *,
+        preamble: bytes,
+        stdin: bytes,
+        within: timedelta,
+        on_stdout: StdoutHandler | None = None,
+    ) -> ExecResult:
+        """Send a request to the pod's multiplexing command and return its response. Raises as `exec`, at once.
+
+        All requests to a pod share one stream. If there is none, the command is started and sent `preamble` first.
+        The caller applies the policy, because only it can tell whether the response is complete.
+        """
+        self._raise_if_cancelled()
+        with self._exec_errors(namespace, pod, within) as (path, deadline):
+
+            def connect() -> ExecStream:
+                with self._exec_slot(deadline), ExitStack() as cleanup:
+                    stream = cleanup.enter_context(closing(self._open(path, command, deadline)))
+                    stream.write(preamble, deadline)
+                    self._raise_if_cancelled()
+                    cleanup.pop_all()
+                    return stream
+
+            return self._stream_to(namespace, pod).request(connect, stdin, deadline, on_stdout)
+
+    def start(self, namespace: str, pod: str, command: list[str], *, container: str | None = None) -> ExecStream:
+        """Start a command that waits for input, and return its stream, which the caller closes. Raises as `exec`."""
+
+        def attempt() -> ExecStream:
+            with self._execs, self._exec_errors(namespace, pod, timedelta(0)) as (path, deadline):
+                return self._open(path, command, deadline, container)
+
+        return self.policy.call(attempt)
+
+    def _stream_to(self, namespace: str, pod: str) -> MultiplexedStream:
+        with self._streams_lock:
+            stream = self._streams.get((namespace, pod))
+            if stream is None or not stream.usable:
+                if stream:
+                    stream.close()
+                stream = self._streams[namespace, pod] = MultiplexedStream()
+            return stream
+
+    @contextmanager
+    def _exec_slot(self, deadline: float) -> Iterator[None]:
+        if not self._execs.acquire(timeout=max(0.0, deadline - time.monotonic())):
+            raise DeadlineExceeded("no exec could start")
+        try:
+            yield
+        finally:
+            self._execs.release()
+
+    @contextmanager
+    def _exec_errors(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
+        """Yield the exec path and the deadline, and name the pod in errors."""
+        path, pod_id = f"/api/v1/namespaces/{namespace}/pods/{pod}", f"{self.region}/{pod}"
+        within += self.policy.timeout
+        try:
+            yield f"{path}/exec", deadline_in(within)
+        except DeadlineExceeded:
+            raise DeadlineExceeded(
+                f"{pod_id}: the command did not finish within {within.total_seconds():g} s"
+            ) from None
+        except ExecFailed as error:
+            self._raise_if_cancelled()
+            if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+                self._raise_if_gone(path, pod_id)
+            raise ExecFailed(f"{pod_id}: {error}", error.status, error.retry_after) from None
+
+    def _open(
+        self, path: str, command: list[str], deadline: float, container: str | None = None, *, stdin: bool = True
+    ) -> ExecStream:
+        options = {"stdout": "true", "stderr": "true", "stdin": "true" if stdin else None, "container": container}
+        query = [("command", argument) for argument in command] + [
+            (name, value) for name, value in options.items() if value
+        ]
+        try:
+            return ExecStream(self._transport, path, query, deadline)
+        except ExecFailed as error:
+            if not (first := SEVERAL_CONTAINERS.search(str(error))):
+                raise
+            return ExecStream(self._transport, path, [*query, ("container", first[1])], deadline)
+
+    def _raise_if_gone(self, path: str, pod_id: str) -> None:
+        """Distinguish a pod that went away from a broken stream."""
+        try:
+            pod = self.get(path)
+        except ApiError as error:
+            if error.status == HTTPStatus.NOT_FOUND:
+                raise PodGone(f"{pod_id} no longer exists") from error
+            return
+        phase = pod.get("status", {}).get("phase", "")
+        if pod["metadata"].get("deletionTimestamp") or phase in ("Succeeded", "Failed"):
+            raise PodGone(f"{pod_id} is {'being deleted' if phase == 'Running' else phase.lower()}")

@@ -1,0 +1,111 @@
+"""Find the database's pods and their database container by selector and references. Read-only."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from meshproof.analysis.formation.members import has_ordinal
+from meshproof.analysis.parsers.cockroach import NO_VOLUME, locate_stores, try_parse_start
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.model.plan import DatabasePlan
+
+STATEFUL_SET = "StatefulSet"
+STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet")
+"""Init jobs and clients often have the database's labels."""
+
+
+def list_database_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
+    """Return a cluster's database pods, including terminating ones, in ordinal or name order. Raises ApiError."""
+    pods = cluster.items(f"/api/v1/namespaces/{database.namespace(cluster.region)}/pods")
+    return select_database_pods(cluster, database, pods)
+
+
+def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> list[KubeObject]:
+    """Return the `is_member` pods, and operators' pods that the headless Service selects. Raises ApiError."""
+    namespace = database.namespace(cluster.region)
+    members, candidates = [], []
+    for pod in pods:
+        if is_member(pod, database, cluster.region):
+            members.append(pod)
+        elif pod["metadata"]["namespace"] == namespace and controller_of(pod)[0] not in ("", *STATELESS_CONTROLLERS):
+            candidates.append(pod)
+    for service in cluster.items(f"/api/v1/namespaces/{namespace}/services") if candidates else ():
+        if service["metadata"]["name"] == database.service:
+            selected = (pod for pod in candidates if service_selects(service, pod) and not pod["spec"].get("subdomain"))
+            # Outages kill these pods, so labels alone must not make a backup workflow or a client a member.
+            members += (
+                pod for pod in selected if any(_database_traits(database_container(pod["spec"], database), database))
+            )
+    return sorted(members, key=lambda pod: (len(pod["metadata"]["name"]), pod["metadata"]["name"]))
+
+
+def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
+    """Return whether a pod refers to the headless Service, by its subdomain or by the name SERVICE-ORDINAL.
+
+    Such a pod counts even with wrong labels, so that they are reported.
+    """
+    metadata = pod["metadata"]
+    if metadata["namespace"] != database.namespace(region) or controller_of(pod)[0] in STATELESS_CONTROLLERS:
+        return False
+    return has_ordinal(database, metadata["name"]) or pod["spec"].get("subdomain") == database.service
+
+
+def service_selects(service: KubeObject, pod: KubeObject) -> bool:
+    """Return whether a Service has a selector that matches the pod."""
+    selector, metadata = service["spec"].get("selector"), pod["metadata"]
+    local = service["metadata"]["namespace"] == metadata["namespace"]
+    return bool(local and selector and selector.items() <= (metadata.get("labels") or {}).items())
+
+
+def controller_of(obj: KubeObject) -> tuple[str, str]:
+    """Return (kind, name) of the object's controller; empty strings if it has none."""
+    owners = obj["metadata"].get("ownerReferences") or ()
+    return next(((owner["kind"], owner["name"]) for owner in owners if owner.get("controller")), ("", ""))
+
+
+def database_container(pod_spec: KubeObject, database: DatabasePlan) -> KubeObject:
+    """Return the container that runs `cockroach start`, else declares the SQL port, else has a usual name."""
+    containers: list[KubeObject] = pod_spec["containers"]
+    return max(containers, key=lambda container: _database_traits(container, database))
+
+
+def _database_traits(container: KubeObject, database: DatabasePlan) -> tuple[bool, ...]:
+    return (
+        try_parse_start(command_of(container)) is not None,
+        any(port["containerPort"] == database.sql_port for port in container.get("ports") or ()),
+        container["name"] in (database.service, "cockroachdb", "db"),
+    )
+
+
+def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
+    """Return whether a store of `cockroach start` is known to be lost when the pod is deleted."""
+    container = database_container(pod["spec"], database)
+    mounts = [(mount["name"], mount["mountPath"]) for mount in container.get("volumeMounts") or ()]
+    volumes = pod["spec"].get("volumes") or ()
+    ephemeral = {volume["name"] for volume in volumes if volume.keys() & {"emptyDir", "ephemeral"}}
+    return not {NO_VOLUME, *ephemeral}.isdisjoint(locate_stores(command_of(container), mounts))
+
+
+def command_of(container: KubeObject) -> tuple[str, ...]:
+    """Return a container's `command` and `args`."""
+    return (*(container.get("command") or ()), *(container.get("args") or ()))
+
+
+def certificate_folder(container: KubeObject, database: DatabasePlan) -> str:
+    """Return the container's --certs-dir if that is a literal absolute path, or else the planned directory."""
+    start = try_parse_start(command_of(container))
+    folder = start.value("--certs-dir") if start else ""
+    return folder.rstrip("/") if folder.startswith("/") and "$" not in folder else database.certificate_folder
+
+
+def volume_secrets(volume: KubeObject) -> Iterator[str]:
+    """Yield the names of the Secrets in a `secret` or `projected` volume."""
+    if "secret" in volume:
+        yield volume["secret"]["secretName"]
+    sources = (volume.get("projected") or {}).get("sources") or ()
+    yield from (source["secret"]["name"] for source in sources if "secret" in source)
+
+
+def pod_secrets(pod: KubeObject) -> set[str]:
+    """Return the names of the Secrets in a pod's volumes."""
+    return {name for volume in pod["spec"].get("volumes") or () for name in volume_secrets(volume)}

@@ -1,0 +1,92 @@
+"""Errors in accessing a cluster. None of them is evidence about the network under test."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from http import HTTPStatus
+
+from meshproof.model.verdict import UNOBSERVED
+
+FORBIDDEN = " returned 403: "
+"""Part of the message of every `ApiError` for a denied request. Facts keep errors as text only."""
+
+
+class ProbeError(Exception):
+    """A request, command or probe could not be carried out. The message is fit for reports and holds no secret."""
+
+
+class KubeconfigError(ProbeError):
+    """A kubeconfig, or a credential that it refers to, cannot be used."""
+
+
+class RequestError(ProbeError):
+    """An API or exec request failed.
+
+    Attributes:
+        status: the HTTP status; 0 when there was no usable response.
+        retry_after: the seconds in the response's `Retry-After` header; 0 without one.
+        unobserved: the failure is transient, but `meshproof.kube.retries` has given up. The message then says so.
+    """
+
+    def __init__(self, message: str, status: int = 0, retry_after: int = 0) -> None:
+        super().__init__(message)
+        self.status, self.retry_after, self.unobserved = status, retry_after, False
+
+    @property
+    def transient(self) -> bool:
+        """Whether the same request might succeed later."""
+        return self.status in (0, HTTPStatus.TOO_MANY_REQUESTS) or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+    def __str__(self) -> str:
+        return (UNOBSERVED if self.unobserved else "") + super().__str__()
+
+
+class ApiError(RequestError):
+    """The Kubernetes API rejected a request, or did not respond.
+
+    Attributes:
+        request: method and path.
+        reason: the server's message, or why there was none.
+    """
+
+    def __init__(self, region: str, request: str, status: int, reason: str, retry_after: int = 0) -> None:
+        outcome = f"returned {status}" if status else "did not respond"
+        super().__init__(f"the Kubernetes API of {region} {outcome}: {reason} ({request})", status, retry_after)
+        self.region, self.request, self.reason = region, request, reason
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.region, self.request, self.status, self.reason), self.__dict__
+
+
+class ApiUnreachable(ApiError):  # noqa: N818
+    """The connection to the API server could not be opened, broke, or timed out."""
+
+
+class ApiTlsError(ApiError):
+    """The TLS connection to the API server failed."""
+
+
+class AdmissionError(ProbeError):
+    """Admission control refused a pod. The message names the keys of the environment file to set."""
+
+
+class PodGone(ProbeError):  # noqa: N818
+    """The pod of an exec was deleted or has terminated."""
+
+
+class ExecFailed(RequestError):  # noqa: N818
+    """The exec stream could not be opened, or broke before all output and the exit status arrived."""
+
+
+class DeadlineExceeded(RequestError):  # noqa: N818
+    """There was no result before the deadline."""
+
+
+class suppress_status(AbstractContextManager[object]):  # noqa: N801
+    """Like `contextlib.suppress`, for an `ApiError` with one of these HTTP statuses."""
+
+    def __init__(self, *statuses: int) -> None:
+        self._statuses = statuses
+
+    def __exit__(self, _type: object, error: object, _traceback: object) -> bool:
+        return isinstance(error, ApiError) and error.status in self._statuses

@@ -1,0 +1,80 @@
+"""The timeout and the retries of every API and exec request."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from datetime import timedelta
+from http import HTTPStatus
+from typing import TypeVar
+
+from tenacity import RetryCallState, Retrying, wait_exponential, wait_random
+
+from meshproof.kube.errors import ApiUnreachable, RequestError
+from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT
+
+T = TypeVar("T")
+
+ATTEMPTS = 4
+"""For a failure that concerns one request, such as a 500 or a broken stream, and may well be permanent."""
+
+BACKOFF = wait_exponential(multiplier=0.1, max=4) + wait_random(0, 0.1)
+
+
+class RequestPolicy:
+    """Decides whether and when the requests to one server are repeated. Thread-safe.
+
+    A read is repeated after any transient failure. A write is repeated only after a 429, which the server sends before
+    it acts. No attempt starts later than `timeout` after the first failure, unless `Retry-After` asks for that.
+
+    Attributes:
+        timeout: the limit of one attempt, in addition to the time that a command needs for its work.
+        retries: how many attempts were repetitions.
+    """
+
+    def __init__(self, timeout: timedelta = DEFAULT_REQUEST_TIMEOUT) -> None:
+        self.timeout = timeout
+        self.retries = 0
+        self._cancelled = False
+        self._unreachable_since = -math.inf  # a server that has never responded is not waited for
+
+    def cancel(self) -> None:
+        """Stop waiting for the server. Requests are still repeated a few times, so that cleanup can succeed."""
+        self._cancelled = True
+
+    def call(self, attempt: Callable[[], T], *, read_only: bool = True) -> T:
+        """Return the result of `attempt`, or raise its last error. A transient one is marked as `unobserved`."""
+        first_failure, failures, limit = math.inf, 0, self.timeout.total_seconds()
+
+        def should_retry(state: RetryCallState) -> bool:
+            nonlocal first_failure, failures
+            error, now = _error_of(state), time.monotonic()
+            unreachable = isinstance(error, ApiUnreachable)
+            if unreachable:
+                self._unreachable_since = min(self._unreachable_since, now)
+            elif error is None or (isinstance(error, RequestError) and error.status):
+                self._unreachable_since = math.inf
+            if not isinstance(error, RequestError) or not error.transient:
+                return False
+            throttled = error.status == HTTPStatus.TOO_MANY_REQUESTS
+            first_failure = min(first_failure, now)
+            failures += self._cancelled or not (throttled or unreachable or error.retry_after)
+            # One outage of the server is waited for once, and not by each request in turn.
+            down = unreachable and state.attempt_number > 1 and now - self._unreachable_since >= limit
+            late = now - first_failure >= limit or error.retry_after > 2 * limit
+            retry = (read_only or throttled) and failures < ATTEMPTS and not (down or late)
+            self.retries += retry
+            error.unobserved = not retry
+            return retry
+
+        return Retrying(retry=should_retry, wait=_delay)(attempt)
+
+
+def _error_of(state: RetryCallState) -> BaseException | None:
+    return state.outcome.exception() if state.outcome else None
+
+
+def _delay(state: RetryCallState) -> float:
+    error = _error_of(state)
+    return BACKOFF(state) + (error.retry_after if isinstance(error, RequestError) else 0)

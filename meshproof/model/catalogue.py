@@ -1,0 +1,317 @@
+"""Load the requirement catalogue from suites/AREA/requirements.yaml. See docs/internals/catalogue.md."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, fields, replace
+from enum import Enum
+from functools import cache, partial
+from graphlib import TopologicalSorter
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Fleet
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni
+from meshproof.model.suggestions import did_you_mean
+from meshproof.model.verdict import Outcome, Verdict, not_applicable, not_tested
+
+SUITES = Path(__file__).parents[1] / "suites"
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML can be built without libyaml
+
+ALL = "all"
+"""Every requirement, as an entry of `scope`."""
+
+_EXPECTED = frozenset({Capability.NODE_PROBES, Capability.DATABASE})
+"""Not opt-ins: without them, the routes and the database that the file describes cannot be verified."""
+
+
+class Severity(str, Enum):
+    """The impact of a violation, highest first. The values are Allure's severity levels."""
+
+    BLOCKER = "blocker"
+    CRITICAL = "critical"
+    NORMAL = "normal"
+    MINOR = "minor"
+
+
+class Level(str, Enum):
+    """The requirement level (RFC 2119)."""
+
+    MUST = "must"
+    SHOULD = "should"
+
+
+class CatalogueError(ValueError):
+    """The catalogue is invalid, or has no requirement with the requested id."""
+
+
+@dataclass(frozen=True)
+class Method:
+    """How a requirement is verified: what is observed, and the condition for each verdict. All are Markdown."""
+
+    observation: str
+    met: str
+    violated: str
+    inconclusive: str
+
+
+@dataclass(frozen=True, eq=False)
+class Requirement:
+    """One entry of the catalogue. Attributes that are not listed here are the fields in docs/internals/catalogue.md.
+
+    Attributes:
+        id: area and number ("NET-ROUTE-008").
+        area: the prefix of its id ("NET-ROUTE").
+        area_name: the title of the area ("Route exchange").
+        suite: the area's folder in suites/ ("routing").
+        confirm: the templates of the command that the entry names.
+        higher_layer_effects: `causes`, resolved to requirement ids.
+        direct_effects: `explains`, resolved to requirement ids, and the requirements that are a `symptom_of` this one.
+    """
+
+    id: str
+    area: str
+    area_name: str
+    suite: str
+    title: str
+    severity: Severity
+    layer: Layer
+    method: Method
+    remedy: str
+    level: Level = Level.MUST
+    cni: tuple[str, ...] = ()
+    cloud: str = ""
+    needs: frozenset[Capability] = frozenset()
+    outages: tuple[str, ...] = ()
+    two_regions: bool = False
+    confirm: tuple[str, ...] = ()
+    affects_service: bool = True
+    per_path: bool = False
+    symptom_of: tuple[str, ...] = ()
+    causes: tuple[str, ...] = ()
+    explains: tuple[str, ...] = ()
+    depends_on: tuple[str, ...] = ()
+    higher_layer_effects: frozenset[str] = frozenset()
+    direct_effects: frozenset[str] = frozenset()
+
+    def with_remedy(self, verdict: Verdict) -> Verdict:
+        """Return the verdict, with this entry's remedy if it is violated and its judge gave none."""
+        if verdict.outcome is Outcome.VIOLATED and not verdict.remedy:
+            return replace(verdict, remedy=self.remedy)
+        return verdict
+
+    def skip_verdict(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:
+        """Decide from the environment file and the flags alone whether a check of this requirement can run.
+
+        Args:
+            fleet: the environment.
+            extra_needs: capabilities that one check needs in addition to those of the requirement.
+
+        Returns:
+            None if it can run, otherwise a not-applicable or not-tested verdict.
+        """
+        plan = fleet.plan
+        if self.cni and _cni_name(plan.cni) not in self.cni:
+            return not_applicable(self.title, f"applies to {' and '.join(self.cni)}; cni.kind is {plan.cni.value}")
+        if self.cloud and plan.underlay.cloud not in ("", self.cloud):
+            return not_applicable(self.title, f"applies to {self.cloud}; underlay.cloud is {plan.underlay.cloud}")
+        return missing_capability_verdict(fleet, self.needs.union(extra_needs))
+
+
+def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Verdict | None:
+    """Return a not-applicable or not-tested verdict if the fleet lacks one of the capabilities, otherwise None."""
+    missing = needs - fleet.effective_capabilities
+    for capability, reason in ABSENT_BY_DESIGN.items():
+        if capability in missing:
+            return not_applicable("", reason)
+    if not missing:
+        return None
+    no_database = Capability.DATABASE_WORKLOAD not in fleet.effective_capabilities
+    if no_database and missing & {Capability.DATABASE, Capability.DATABASE_WORKLOAD}:
+        step = "a lab started with --database" if fleet.plan.database else ENABLED_BY[Capability.DATABASE_WORKLOAD]
+        return not_tested("", f"needs {step}", opt_in=True)
+    steps = dict.fromkeys(step for capability, step in ENABLED_BY.items() if capability in missing)
+    return not_tested("", f"needs {' and '.join(steps)}", opt_in=not missing <= _EXPECTED)
+
+
+@dataclass(frozen=True)
+class FailureMode:
+    """A named failure that links causes to symptoms. It also has the symptoms of the modes that it `implies`."""
+
+    description: str
+    implies: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Catalogue:
+    """All requirements in report order, and the failure modes by name."""
+
+    requirements: tuple[Requirement, ...]
+    failure_modes: Mapping[str, FailureMode]
+
+    def get(self, requirement: str) -> Requirement:
+        """Return the requirement with this id.
+
+        Raises:
+            CatalogueError: the id is unknown. The message suggests the closest match.
+        """
+        for candidate in self.requirements:
+            if candidate.id == requirement:
+                return candidate
+        raise CatalogueError(f"there is no requirement {requirement}{did_you_mean(requirement, self._ids())}")
+
+    def select(self, selectors: Iterable[str]) -> tuple[Requirement, ...]:
+        """Return the requirements with the given ids or areas ("NET-POD") in catalogue order; all if none is given.
+
+        Raises:
+            CatalogueError: a name is neither an id nor an area.
+        """
+        names = tuple(selectors)
+        areas = {requirement.area for requirement in self.requirements}
+        for name in names:
+            if name not in areas and name not in self._ids():
+                padded = re.sub(r"\d+$", lambda number: number[0].zfill(3), name)
+                raise CatalogueError(
+                    f"{name} is neither a requirement nor an area{did_you_mean(padded, self._ids() | areas)}"
+                )
+        return tuple(item for item in self.requirements if not names or item.id in names or item.area in names)
+
+    def _ids(self) -> set[str]:
+        return {requirement.id for requirement in self.requirements}
+
+
+def load_catalogue(suites: Path = SUITES) -> Catalogue:
+    """Read `catalogue.yaml` and each area's `requirements.yaml` in a suites folder, once per process.
+
+    Raises:
+        CatalogueError: a file is unreadable or invalid. The message names the file, the requirement and the field.
+    """
+    return _load(suites.resolve())
+
+
+@cache
+def _load(suites: Path) -> Catalogue:
+    with _error_context(path := suites / "catalogue.yaml"):
+        index = _fields(yaml.load(path.read_bytes(), _LOADER), _INDEX, ("areas", "failure_modes"))  # noqa: S506
+        if unlisted := {file.parent.name for file in suites.glob("*/requirements.yaml")} - set(index["areas"]):
+            raise CatalogueError(f"areas: {min(unlisted)} is missing")
+    files = (suites / suite / "requirements.yaml" for suite in index["areas"])
+    requirements = [item for file in files for item in _read_area(file, index.get("commands", {}))]
+    modes = index["failure_modes"]
+    return Catalogue(tuple(_link(suites, requirements, modes)), modes)
+
+
+def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[Requirement]:
+    parsers: _Parsers = {**_ENTRY, "confirm": lambda name: commands.get(_name(name, commands), ())}
+    with _error_context(path):
+        area = _fields(yaml.load(path.read_bytes(), _LOADER), _AREA, ("area", "name", "requirements"))  # noqa: S506
+        for identifier, entry in area["requirements"].items():
+            with _error_context(identifier):
+                if str(identifier).rpartition("-")[0] != area["area"]:
+                    raise CatalogueError(f"expected an id of the area {area['area']}")
+                values = _fields(entry, parsers, _REQUIRED)
+            dependencies = (*area.get("depends_on", ()), *values.get("depends_on", ()))
+            values["depends_on"] = tuple(other for other in dependencies if other != identifier)
+            yield Requirement(identifier, area["area"], area["name"], path.parent.name, **values)
+
+
+def _link(suites: Path, requirements: Sequence[Requirement], modes: Mapping[str, FailureMode]) -> Iterator[Requirement]:
+    """Validate the names in the causal links and resolve them to requirement ids."""
+
+    def symptoms(name: str) -> frozenset[str]:
+        return frozenset(item.id for item in requirements if name in item.symptom_of)
+
+    def expand(names: Iterable[str]) -> frozenset[str]:
+        return frozenset().union(*(expansion[_name(name, expansion)] for name in names))
+
+    ids = {item.id for item in requirements}
+    expansion = {identifier: frozenset({identifier}) for identifier in ids}
+    for name in modes:
+        expansion[name] = symptoms(name) | expand(modes[name].implies)
+    for item in requirements:
+        with _error_context(f"{suites / item.suite / 'requirements.yaml'}: {item.id}"):
+            _names(list(item.symptom_of), expansion)
+            _names(list(item.depends_on), ids)
+            direct = expand(item.explains) | symptoms(item.id)
+            yield replace(item, higher_layer_effects=expand(item.causes), direct_effects=direct)
+
+
+def _failure_modes(data: Any) -> dict[str, FailureMode]:
+    """Parse the failure modes and order each after those that it implies."""
+    modes = {}
+    for name, entry in _typed(dict, data).items():
+        with _error_context(name):
+            parsers: _Parsers = {"description": _text, "implies": partial(_names, known=data)}
+            modes[name] = FailureMode(**_fields(entry, parsers, ("description",)))
+    order = TopologicalSorter({name: mode.implies for name, mode in modes.items()}).static_order()
+    return {name: modes[name] for name in order}
+
+
+@contextmanager
+def _error_context(location: object) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, ValueError, yaml.YAMLError) as error:
+        raise CatalogueError(f"{location}: {error}") from error
+
+
+def _fields(data: Any, parsers: _Parsers, required: Iterable[str]) -> dict[str, Any]:
+    values = {}
+    for key, value in _typed(dict, data).items():
+        parse = parsers[_name(key, parsers)]
+        with _error_context(key):
+            values[key] = parse(value)
+    if missing := [key for key in required if values.get(key, "") == ""]:
+        raise CatalogueError(f"{missing[0]} is missing")
+    return values
+
+
+def _typed(kind: type, value: Any) -> Any:
+    if not isinstance(value, kind):
+        raise CatalogueError(f"expected a {kind.__name__}, found {value!r}")
+    return value
+
+
+def _name(value: Any, known: Collection[str] = ()) -> str:
+    name: str = _text(value)
+    if known and name not in known:
+        raise CatalogueError(f"{name} is unknown{did_you_mean(name, known)}")
+    return name
+
+
+def _names(values: Any, known: Collection[str] = ()) -> tuple[str, ...]:
+    return tuple(_name(value, known) for value in _typed(list, values))
+
+
+def _cni_name(cni: Cni) -> str:
+    return cni.value.partition("-")[0]
+
+
+# The file format. Not pydantic models: `analysis` may not import pydantic.
+_Parsers = Mapping[str, Callable[[Any], object]]
+_text = partial(_typed, str)
+_INDEX: _Parsers = {
+    "areas": _names,
+    "failure_modes": _failure_modes,
+    "commands": lambda data: {name: _names(templates) for name, templates in _typed(dict, data).items()},
+}
+_AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}
+_METHOD: _Parsers = {field.name: _text for field in fields(Method)}
+_ENTRY: _Parsers = {
+    "severity": Severity,
+    "level": Level,
+    "layer": Layer,
+    "cni": partial(_names, known=set(map(_cni_name, Cni))),
+    "cloud": partial(_name, known=("aws", "azure")),
+    "needs": lambda names: frozenset(map(Capability, _names(names))),
+    "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
+    **dict.fromkeys(("title", "remedy"), _text),
+    **dict.fromkeys(("two_regions", "affects_service", "per_path"), partial(_typed, bool)),
+    **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on"), _names),
+}
+_REQUIRED = ("title", "severity", "layer", "method", "remedy")

@@ -1,0 +1,80 @@
+"""Facts about cross-cluster configuration: ASNs, cluster ids, BGP peers and DNS forwarding."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
+
+from meshproof.model.facts.gap import Gap
+
+
+@dataclass(frozen=True)
+class MeshIdentity:
+    """A cluster's identifiers and cluster-wide mesh settings.
+
+    Attributes:
+        as_number: the default ASN of its nodes; None without BGP.
+        cluster_id: Cilium only, as is `cluster_name`.
+        full_node_mesh: Calico's `nodeToNodeMeshEnabled`; None without BGP.
+        advertised_service_cidrs: Calico's `serviceClusterIPs`.
+        accepted_tunnel_sources: external CIDRs from which tunnel packets are accepted (`externalNodesList`).
+    """
+
+    region: str
+    as_number: int | None = None
+    cluster_id: int | None = None
+    cluster_name: str | None = None
+    full_node_mesh: bool | None = None
+    advertised_service_cidrs: tuple[IPv4Network, ...] = ()
+    accepted_tunnel_sources: tuple[IPv4Network, ...] = ()
+
+
+@dataclass(frozen=True)
+class NodeOverride:
+    """Per-node BGP settings: an ASN override and the route reflector cluster id."""
+
+    region: str
+    node: str
+    as_number: int | None = None
+    reflector_cluster_id: str | None = None
+
+
+@dataclass(frozen=True)
+class BgpPeering:
+    """A Calico BGPPeer.
+
+    `peer_ip` or `peer_selector` selects the remote end, and `node` or `node_selector` the local end (all nodes if both
+    are None). `authenticated` is true if a TCP MD5 password is configured (RFC 2385).
+    """
+
+    region: str
+    name: str
+    node: str | None = None
+    node_selector: str | None = None
+    peer_ip: IPv4Address | None = None
+    peer_selector: str | None = None
+    as_number: int | None = None
+    keep_next_hop: bool = False
+    authenticated: bool = False
+
+
+@dataclass(frozen=True)
+class DnsForward:
+    """A CoreDNS `forward` directive. `targets` are (address, port) pairs; resolv.conf paths are omitted."""
+
+    region: str
+    zone: str
+    targets: tuple[tuple[IPv4Address, int], ...]
+
+
+@dataclass(frozen=True)
+class MeshConfiguration:
+    """The cross-cluster configuration of all clusters."""
+
+    identities: tuple[MeshIdentity, ...]
+    node_overrides: tuple[NodeOverride, ...] = ()
+    peerings: tuple[BgpPeering, ...] = ()
+    dns_forwards: tuple[DnsForward, ...] = ()
+    gaps: tuple[Gap, ...] = ()
+    dns_gaps: tuple[Gap, ...] = ()
+    """The gaps in `dns_forwards`, on which no routing verdict depends."""

@@ -1,0 +1,273 @@
+"""Facts reported by the database: membership, connections between nodes, replica placement and client access.
+
+All engines share these types. Fields that an engine does not support stay empty.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import Enum
+
+from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.repetition import Repetition
+
+COCKROACHDB, POSTGRESQL = "cockroachdb", "postgresql"
+"""Engine names. PostgreSQL with Patroni and etcd is the lab's stand-in for CockroachDB."""
+
+
+class NodeRole(str, Enum):
+    """A node's replication role."""
+
+    PEER = "peer"
+    """A CockroachDB node."""
+
+    PRIMARY = "primary"
+
+    SYNCHRONOUS = "synchronous"
+    """A standby that must confirm every commit, and is eligible for failover."""
+
+    REPLICA = "replica"
+    """An asynchronous standby."""
+
+
+@dataclass(frozen=True)
+class DatabaseNode:
+    """An entry of the database's membership list. None means that a value was not reported.
+
+    Attributes:
+        name: node ID (CockroachDB) or member name (Patroni).
+        region: the `region` tier of the locality, or "".
+        locality: all tiers, such as "region=us-east-1,zone=a".
+        advertised: the host:port that other nodes connect to.
+        version: such as "v23.2.5".
+        clock_offset: mean offset from the other nodes' clocks, in seconds.
+        uptime: in seconds.
+        timeline: PostgreSQL timeline ID.
+    """
+
+    name: str
+    region: str
+    locality: str
+    advertised: str
+    live: bool | None
+    version: str
+    role: NodeRole = NodeRole.PEER
+    clock_offset: float | None = None
+    uptime: float | None = None
+    timeline: int | None = None
+
+    @property
+    def has_descriptor(self) -> bool:
+        """False if only its liveness record is known: address, locality and version come by gossip, and expire."""
+        return bool(self.advertised or self.locality or self.version)
+
+
+@dataclass(frozen=True)
+class Gateway:
+    """The result of connecting to a region's SQL endpoint from that region.
+
+    Attributes:
+        endpoint: host:port.
+        node: the node that served the connection; "" if the connection failed.
+        cluster: the cluster ID that this node reports.
+        read: whether a consistent read succeeded; None if not attempted.
+        written: whether a write was acknowledged; None if not attempted.
+        detail: the error message.
+    """
+
+    region: str
+    endpoint: str
+    node: str
+    node_region: str
+    cluster: str
+    version: str
+    read: bool | None = None
+    written: bool | None = None
+    detail: str = ""
+
+
+@dataclass(frozen=True)
+class NodeLink:
+    """A connection from one node to another. `round_trip` is in seconds; None means not reported."""
+
+    source: str
+    target: str
+    healthy: bool | None
+    round_trip: float | None = None
+    detail: str = ""
+
+
+@dataclass(frozen=True)
+class Replica:
+    """A replica on the named node. `region` is "" if the node's locality has no region tier."""
+
+    node: str
+    region: str
+    voter: bool
+
+
+@dataclass(frozen=True)
+class Placement:
+    """The replicas of one replication unit: a range (CockroachDB) or the entire instance (PostgreSQL).
+
+    Attributes:
+        unit: "range 71" or "instance".
+        owner: a table (`bank.accounts`, or `"bank.eu".accounts`), "system", "meta" or "timeseries".
+        replicas: voting and non-voting replicas.
+        leader: the leaseholder or primary node; "" if not reported.
+        moving: the range has learner replicas.
+        system: the entire cluster depends on this unit, as on the meta and liveness ranges.
+        shared_with: further owners. Since v23.1 adjacent tables, even of different databases, may share a range.
+        dropped: it holds only dropped tables and awaits garbage collection; None if the SQL user cannot tell.
+    """
+
+    unit: str
+    owner: str
+    replicas: tuple[Replica, ...]
+    leader: str = ""
+    moving: bool = False
+    system: bool = False
+    shared_with: tuple[str, ...] = ()
+    dropped: bool | None = False
+
+    @property
+    def owners(self) -> tuple[str, ...]:
+        """All owners with data in this unit."""
+        return (self.owner, *self.shared_with)
+
+    @property
+    def databases(self) -> frozenset[str]:
+        """The SQL databases of its owners."""
+        return frozenset(split_owner(owner)[0] for owner in self.owners)
+
+
+def split_owner(owner: str) -> tuple[str, str]:
+    """Return the database and the table of a `Placement.owner`. The database may be a quoted SQL identifier."""
+    quoted = re.fullmatch(r'"((?:[^"]|"")+)"\.?(.*)', owner, re.DOTALL)
+    return (quoted[1].replace('""', '"'), quoted[2]) if quoted else owner.partition(".")[::2]
+
+
+@dataclass(frozen=True)
+class SurvivalGoal:
+    """The multi-region configuration of an SQL database, as in `SHOW DATABASES`.
+
+    Attributes:
+        goal: "zone" or "region"; None if the database has no regions.
+        primary: the primary region, or "".
+    """
+
+    database: str
+    goal: str | None
+    regions: tuple[str, ...] = ()
+    primary: str = ""
+
+
+@dataclass(frozen=True)
+class ReplicationCount:
+    """A CockroachDB node's counts of under-replicated and unavailable ranges; None if not reported."""
+
+    node: str
+    underreplicated: int | None
+    unavailable: int | None
+
+
+@dataclass(frozen=True)
+class CrossRegionRead:
+    """A read in one region of a row that was just committed in another.
+
+    Attributes:
+        seen: whether the read returned the row; None if the write or the read failed.
+        latency: seconds from the commit's acknowledgement to the read's response.
+        size: bytes of a large row; 0 for a small row.
+    """
+
+    written_in: str
+    read_in: str
+    seen: bool | None
+    latency: float | None = None
+    detail: str = ""
+    size: int = 0
+    repetition: Repetition | None = None
+
+
+@dataclass(frozen=True)
+class HealthResponse:
+    """The response of a pod's health endpoint, requested from its own region over verified TLS.
+
+    Attributes:
+        path: "/health" or "/health?ready=1" (Patroni: "/liveness" or "/readiness").
+        status: HTTP status; None without a response.
+    """
+
+    region: str
+    pod: str
+    path: str
+    status: int | None
+    detail: str = ""
+
+
+@dataclass(frozen=True)
+class InitAttempt:
+    """The result of repeating `cockroach init`.
+
+    Attributes:
+        refused: None if it failed for an unrelated reason.
+        lacks_client: that reason is that no pod has the root client certificate.
+    """
+
+    region: str
+    pod: str
+    refused: bool | None
+    detail: str = ""
+    lacks_client: bool = False
+
+
+@dataclass(frozen=True)
+class ZoneConfiguration:
+    """A CockroachDB zone configuration: its target ("RANGE default") and its `CONFIGURE ZONE` statement."""
+
+    target: str
+    statement: str
+
+
+@dataclass(frozen=True)
+class Database:
+    """The fact family "database".
+
+    Attributes:
+        engine: COCKROACHDB or POSTGRESQL.
+        version: "" if no node responded.
+        regions: the result of `SHOW REGIONS FROM CLUSTER`.
+        cross_region_reads: one read of a small row per ordered pair of regions.
+        large_rows: one read of a multi-megabyte row per writing region.
+        maximum_offset: `--max-offset` in seconds; None if unknown or unsupported.
+        synchronous: whether commits always wait for a standby (PostgreSQL); None if unknown or unsupported.
+        accepts_region_goal: whether a temporary database accepted `SURVIVE REGION FAILURE`; None if unknown.
+        pods: (region, name) of the database pods, if they were listed.
+        licence_notices: the server's announcements that it will throttle transactions.
+        licence_expiry: seconds until the licence expires; 0 without one, negative if expired, None if not reported.
+        gaps: `Gap.parts` names the incomplete fields.
+    """
+
+    engine: str
+    version: str = ""
+    regions: tuple[str, ...] = ()
+    nodes: tuple[DatabaseNode, ...] = ()
+    gateways: tuple[Gateway, ...] = ()
+    links: tuple[NodeLink, ...] = ()
+    placement: tuple[Placement, ...] = ()
+    goals: tuple[SurvivalGoal, ...] = ()
+    counts: tuple[ReplicationCount, ...] = ()
+    cross_region_reads: tuple[CrossRegionRead, ...] = ()
+    large_rows: tuple[CrossRegionRead, ...] = ()
+    health: tuple[HealthResponse, ...] = ()
+    init: tuple[InitAttempt, ...] = ()
+    zones: tuple[ZoneConfiguration, ...] = ()
+    maximum_offset: float | None = None
+    synchronous: bool | None = None
+    accepts_region_goal: bool | None = None
+    pods: tuple[tuple[str, str], ...] = ()
+    gaps: tuple[Gap, ...] = ()
+    licence_notices: tuple[str, ...] = ()
+    licence_expiry: float | None = None

@@ -1,0 +1,208 @@
+"""Facts about cluster DNS: CoreDNS configuration, servers and query results."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from ipaddress import IPv4Address
+
+from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.quality import ServiceSample
+from meshproof.model.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.repetition import Repetition
+
+
+@dataclass(frozen=True)
+class DnsConfiguration:
+    """The configuration files of a cluster's DNS servers or of its NodeLocal DNSCache.
+
+    Attributes:
+        files: ("CONFIGMAP/KEY", text) pairs, starting with the Corefile if there is one.
+        reconciler: the controller that reverts edits of the first file's ConfigMap ("k3s"), or "".
+        custom_reconciler: the same for the other ConfigMaps, such as `coredns-custom`.
+        mounts: (path in the container, "CONFIGMAP/KEY" or "" for a directory), starting with the Corefile.
+        kube_dns_domain: the cluster domain if the server is kube-dns, "" for CoreDNS.
+        port: the container port that port 53 of the DNS Service targets.
+        default_port: the value of CoreDNS's flag `-dns.port`.
+    """
+
+    region: str
+    files: tuple[tuple[str, str], ...]
+    reconciler: str = ""
+    custom_reconciler: str = ""
+    mounts: tuple[tuple[str, str], ...] = ()
+    kube_dns_domain: str = ""
+    port: int = 53
+    default_port: int = 53
+
+
+@dataclass(frozen=True)
+class DnsServer:
+    """A pod that serves a cluster's DNS.
+
+    Attributes:
+        errors: log lines that report a rejected configuration or a forwarding loop.
+        version: the tag of its CoreDNS image, "" if unknown.
+        kube_dns: it runs kube-dns instead of CoreDNS.
+    """
+
+    region: str
+    pod: str
+    node: str
+    address: IPv4Address | None
+    ready: bool
+    restarts: int = 0
+    errors: tuple[str, ...] = ()
+    version: str = ""
+    kube_dns: bool = False
+
+
+@dataclass(frozen=True)
+class DnsFrontend:
+    """An address and port of a Service that selects a cluster's DNS pods.
+
+    Attributes:
+        internal: the address is a ClusterIP, which other clusters reach only if service CIDRs are routed.
+        balancer: the address belongs to a load balancer. With neither flag, the frontend is a NodePort.
+    """
+
+    region: str
+    service: str
+    address: IPv4Address
+    port: int
+    protocol: ProbeProtocol
+    internal: bool
+    balancer: bool = False
+
+
+@dataclass(frozen=True)
+class DatabaseService:
+    """A Service of the database.
+
+    Attributes:
+        publish_not_ready: `spec.publishNotReadyAddresses`.
+        address: the ClusterIP, None if headless.
+        ports: (name, number) pairs.
+    """
+
+    region: str
+    namespace: str
+    name: str
+    headless: bool
+    publish_not_ready: bool
+    address: IPv4Address | None = None
+    ports: tuple[tuple[str, int], ...] = ()
+
+
+class QueryPurpose(str, Enum):
+    """The kind of name that a DNS query tests."""
+
+    DATABASE_POD = "database-pod"
+    """The FQDN of a database pod (A)."""
+
+    DATABASE_MEMBERS = "database-members"
+    """The headless Service of a region's database (A)."""
+
+    DATABASE_PORTS = "database-ports"
+    """The SRV record of the headless Service."""
+
+    DATABASE_PUBLIC = "database-public"
+    """The Service that the database's clients use (A)."""
+
+    ABSENT = "absent"
+    """A nonexistent name in a remote zone."""
+
+    LOCAL = "local"
+    """A name in the client's own cluster."""
+
+    EXTERNAL = "external"
+    """A name outside all clusters."""
+
+    PRIVATE = "private"
+    """A name in a remote cluster's kube-system namespace, which is not shared."""
+
+
+@dataclass(frozen=True)
+class DnsResponse:
+    """A DNS query from a probe pod and its result.
+
+    Attributes:
+        server_region: the region of the queried server, "" if external.
+        direct: the query went to an upstream of `forward`, bypassing the client's cluster DNS.
+        name: the FQDN without the trailing dot.
+        kind: the record type, "A" or "SRV".
+        region: the region that owns the name, "" for external names.
+        outcome: OPEN if a response arrived, whatever its code.
+        code: the RCODE, such as "NOERROR" or "NXDOMAIN"; "" without a response.
+        addresses: the A records of the answer section and, for SRV queries, of the additional section.
+        targets: (host, port) of each SRV record.
+        ttl: the lowest TTL in the answer section, in seconds.
+        seconds: the time until the response or the timeout.
+    """
+
+    source: ProbeEndpoint
+    server: IPv4Address
+    server_region: str
+    direct: bool
+    purpose: QueryPurpose
+    name: str
+    kind: str
+    protocol: ProbeProtocol
+    region: str
+    outcome: ProbeOutcome
+    code: str = ""
+    addresses: tuple[IPv4Address, ...] = ()
+    targets: tuple[tuple[str, int], ...] = ()
+    ttl: int | None = None
+    seconds: float = 0.0
+    truncated: bool = False
+    detail: str = ""
+    port: int = 53
+    repetition: Repetition | None = None
+
+
+@dataclass(frozen=True)
+class DatabasePodDns:
+    """A database pod and the results of name resolution inside it.
+
+    Attributes:
+        full_name: the output of `hostname -f`, "" if unknown.
+        short_names: (name, address) for each name of the join list; the address is None if it does not resolve.
+        search: the search list in resolv.conf.
+        ndots: the ndots option in resolv.conf, None if the file was not read.
+        lookup_error: the error that prevented a lookup, or "".
+    """
+
+    region: str
+    pod: str
+    namespace: str
+    address: IPv4Address | None
+    ready: bool
+    full_name: str = ""
+    short_names: tuple[tuple[str, IPv4Address | None], ...] = ()
+    search: tuple[str, ...] = ()
+    ndots: int | None = None
+    lookup_error: str = ""
+
+
+@dataclass(frozen=True)
+class Dns:
+    """The DNS facts of all regions."""
+
+    configurations: tuple[DnsConfiguration, ...] = ()
+    servers: tuple[DnsServer, ...] = ()
+    responses: tuple[DnsResponse, ...] = ()
+    members: tuple[DatabasePodDns, ...] = ()
+    services: tuple[DatabaseService, ...] = ()
+    frontends: tuple[DnsFrontend, ...] = ()
+    namespaces: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """(region, names): the planned or forwarded namespaces that exist in each cluster."""
+
+    outside: tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...] = ()
+    """(region, public address, port, outcome) of each query from the internet."""
+
+    caches: tuple[DnsConfiguration, ...] = ()
+    """The configuration of NodeLocal DNSCache in the regions that run it."""
+
+    samples: tuple[ServiceSample, ...] = ()
+    gaps: tuple[Gap, ...] = ()

@@ -1,0 +1,48 @@
+"""Describe gaps, nodes, endpoints and probe outcomes in the findings of a verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome
+from meshproof.model.formatting import NodeKey, describe_members, qualify_name
+from meshproof.model.verdict import Finding
+
+OUTCOME_TEXT = {
+    ProbeOutcome.DROPPED: "no answer",
+    ProbeOutcome.REFUSED: "refused",
+    ProbeOutcome.PROHIBITED: "prohibited",
+}
+"""The report text for each failed probe outcome."""
+
+
+def describe_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> str:
+    """Summarize nodes as "all 4 nodes of us-east-1", or list their names."""
+    return describe_members(nodes, ((node.region, node.name) for node in inventory.nodes), "nodes")
+
+
+def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
+    """Convert gaps to findings.
+
+    Args:
+        gaps: the gaps of a fact family.
+        parts: the fields of the family that the verdict depends on; none means all.
+    """
+    relevant = (gap for gap in gaps if gap.concerns(*parts))
+    return [
+        Finding(": ".join(filter(None, (gap.region, gap.subject))), "to be observed", gap.error) for gap in relevant
+    ]
+
+
+def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
+    """Return the finding for an unobserved node, with the probe or API error if there is one."""
+    regional = [gap for gap in gaps if gap.region == node.region]
+    own = [gap for gap in regional if gap.names_node(node.region, node.name)]
+    reason = next((gap.error for gap in own or regional), "nothing was observed")
+    return Finding(qualify_name((node.region, node.name)), f"{what} to be observed", reason)
+
+
+def describe_endpoint(endpoint: ProbeEndpoint) -> str:
+    """Describe a probe endpoint: "pod on us-east-1-node-2 (192.168.0.130)"."""
+    node = qualify_name((endpoint.region, endpoint.node))
+    return f"{'node' if endpoint.on_host else 'pod'} on {node} ({endpoint.ip})"

@@ -1,0 +1,210 @@
+"""Facts recorded during an injected outage: timeline, SQL history, network samples and pod states."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+
+from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.operation import Operation
+from meshproof.model.facts.workloads import DatabasePod
+from meshproof.model.fleet import OutageMode
+
+
+class Milestone(str, Enum):
+    """The milestones of an outage, in chronological order."""
+
+    STEADY = "steady"
+    """The baseline starts: the database is fully replicated and serves clients."""
+
+    INJECTING = "injecting"
+    """Fault injection starts."""
+
+    EFFECTIVE = "effective"
+    """The fault has taken effect."""
+
+    HEALING = "healing"
+    """Removal of the fault starts."""
+
+    HEALING_REMAINDER = "healing-remainder"
+    """One failed region is restored and the others follow. Absent if all are restored at once."""
+
+    HEALED = "healed"
+    """The fault is removed."""
+
+    RECOVERED = "recovered"
+    """All nodes are live and all data is fully replicated. Absent if recovery timed out."""
+
+    ENDED = "ended"
+    """The workload has stopped."""
+
+
+@dataclass(frozen=True)
+class OutageEvent:
+    """The time at which a milestone was reached."""
+
+    milestone: Milestone
+    at: float
+    detail: str = ""
+
+
+@dataclass(frozen=True)
+class PathSample:
+    """The result of a TCP connect probe from one region to another.
+
+    Attributes:
+        delayed: (from, until) if the sample was held up by the agent's scheduling, or on its way to the runner. The
+            SQL clients' traffic takes the same way.
+    """
+
+    at: float
+    source: str
+    target: str
+    answered: bool
+    delayed: tuple[float, float] | None = None
+
+
+@dataclass(frozen=True)
+class RouteSample:
+    """The number of routes (Calico) or tunnel map entries (Cilium) that a region has for a remote region."""
+
+    at: float
+    region: str
+    remote: str
+    routes: int
+
+
+@dataclass(frozen=True)
+class DnsSample:
+    """The response of cluster DNS in `region` to a query for the database's Service in `remote`.
+
+    Attributes:
+        code: the RCODE, such as "NXDOMAIN"; "" without a response.
+        addresses: the number of A records.
+    """
+
+    at: float
+    region: str
+    remote: str
+    code: str
+    addresses: int
+
+
+@dataclass(frozen=True)
+class ReadinessSample:
+    """The readiness that a database pod reports on its HTTP port, probed from its own region.
+
+    Attributes:
+        ready: None if the pod did not respond.
+        role: a `NodeRole` value; "" if not reported.
+    """
+
+    at: float
+    region: str
+    pod: str
+    ready: bool | None
+    role: str = ""
+
+
+@dataclass(frozen=True)
+class RangeSample:
+    """The `ranges_unavailable` metric of a CockroachDB node, read from `region`."""
+
+    at: float
+    region: str
+    node: str
+    unavailable: int
+
+
+@dataclass(frozen=True)
+class Impact:
+    """The loss of quorum that the replica placement predicts for an outage.
+
+    Attributes:
+        lost: (database, its ranges that lose quorum). All system ranges count as the database "system".
+        ranges: the number of ranges that lose quorum, including those of dropped tables.
+        unknown: why the prediction is incomplete, or "".
+    """
+
+    lost: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    ranges: int = 0
+    unknown: str = ""
+
+    @property
+    def databases(self) -> tuple[str, ...]:
+        """The names in `lost`."""
+        return tuple(name for name, _ in self.lost)
+
+
+@dataclass(frozen=True)
+class PodTermination:
+    """The termination of a database pod.
+
+    Attributes:
+        seconds: the time from the request to the exit; None if not observed.
+        exit_code: the exit code of the database container; None if not observed.
+        grace: the termination grace period (s).
+    """
+
+    region: str
+    pod: str
+    seconds: float | None
+    exit_code: int | None
+    grace: float
+
+
+@dataclass(frozen=True)
+class Outage:
+    """The record of one outage.
+
+    Timestamps are seconds on the runner's monotonic clock; `wall` is the Unix time at monotonic `origin`.
+
+    Attributes:
+        name: the experiment's name, such as "pods-us-east-1".
+        regions: the regions that the fault targets.
+        primary: the region of the primary, or of the workload's leaseholders, before the fault; "" if unknown.
+        operations: the history of all clients, from the baseline until after recovery.
+        finals: the final reads of every key from every region.
+        rereads: later reads, from every region, of the ledgers of earlier outages.
+        before: the database pods before the fault.
+        after: the database pods at the end.
+        seconds: the duration of the experiment.
+        remarks: notes shown below the timeline.
+        impact: the prediction made just before the fault; None in older recordings.
+        canaries: the history of the queries in `database.canaries`.
+    """
+
+    name: str
+    engine: str
+    version: str
+    mode: OutageMode
+    regions: tuple[str, ...]
+    primary: str
+    origin: float
+    wall: float
+    events: tuple[OutageEvent, ...]
+    operations: tuple[Operation, ...]
+    finals: tuple[Operation, ...]
+    rereads: tuple[Operation, ...] = ()
+    paths: tuple[PathSample, ...] = ()
+    routes: tuple[RouteSample, ...] = ()
+    names: tuple[DnsSample, ...] = ()
+    readiness: tuple[ReadinessSample, ...] = ()
+    before: tuple[DatabasePod, ...] = ()
+    after: tuple[DatabasePod, ...] = ()
+    ends: tuple[PodTermination, ...] = ()
+    seconds: float = 0.0
+    remarks: tuple[str, ...] = ()
+    gaps: tuple[Gap, ...] = ()
+    impact: Impact | None = None
+    ranges: tuple[RangeSample, ...] = ()
+    canaries: tuple[Operation, ...] = ()
+
+    def at(self, milestone: Milestone) -> float | None:
+        """Return the time of a milestone, or None if it was not reached."""
+        return next((event.at for event in self.events if event.milestone is milestone), None)
+
+    def times(self, *milestones: Milestone) -> list[float]:
+        """Return the times of milestones that are known to be recorded. Raises KeyError."""
+        reached = {event.milestone: event.at for event in self.events}
+        return [reached[milestone] for milestone in milestones]

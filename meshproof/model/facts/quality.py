@@ -1,0 +1,261 @@
+"""Facts about paths that work, but badly: loss, delay, throughput, idle connections and the paths to the database."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from ipaddress import IPv4Address
+from math import ceil
+
+from meshproof.model.facts.gap import Gap
+
+
+@dataclass(frozen=True)
+class NodePair:
+    """A direction between the pods of two nodes, each given as (region, name), or with `on_host` between the nodes."""
+
+    source: tuple[str, str]
+    target: tuple[str, str]
+    on_host: bool = False
+
+    @property
+    def regions(self) -> tuple[str, str]:
+        """The source and the target region."""
+        return self.source[0], self.target[0]
+
+
+@dataclass(frozen=True)
+class LossSample:
+    """One round of TCP flows, each from its own source port, and of UDP echoes.
+
+    Attributes:
+        delivered: the flows whose data was acknowledged.
+        delayed: those of them that lost a handshake packet or needed extra time.
+        stuck: the source ports of the flows that no retransmission delivered, while others worked.
+        segments: the data packets of the delivered flows, with retransmissions. `lost_segments` is one-way loss.
+        datagrams: the UDP echo requests, each sent once. `lost_datagrams` is round-trip loss.
+        held: the kernel kept each flow on its path through a UDP tunnel. That needs Linux 5.18.
+    """
+
+    pair: NodePair
+    flows: int
+    delivered: int
+    delayed: int
+    stuck: tuple[int, ...]
+    segments: int
+    lost_segments: int
+    datagrams: int
+    lost_datagrams: int
+    held: bool = True
+
+
+@dataclass(frozen=True)
+class PacketLoss:
+    """The loss samples. A pair that lost anything has a second, larger sample, and one between its nodes."""
+
+    samples: tuple[LossSample, ...] = ()
+    sent_bytes: int = 0
+    gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class RttSample:
+    """The round-trip times of TCP handshakes without a retransmission, in microseconds, as the kernel measured them."""
+
+    pair: NodePair
+    microseconds: tuple[int, ...]
+
+
+@dataclass(frozen=True)
+class ThroughputSample:
+    """The best of a pair's transfers, in bytes per second.
+
+    Attributes:
+        rate: over the time in which data was in flight.
+        steady: without the round trips of TCP slow start.
+        ceiling: also without the time spent waiting for the receiver to read. The path itself is not faster.
+        stalled: no transfer delivered a full-size segment.
+        rtt: the lowest RTT of the fastest transfer, in seconds. `mss` and `size` are its segment and total bytes.
+    """
+
+    pair: NodePair
+    rate: float
+    steady: float
+    ceiling: float
+    transfers: int = 1
+    stalled: bool = False
+    rtt: float = 0.0
+    mss: int = 0
+    size: int = 0
+
+    @property
+    def rounds(self) -> int:
+        """The round trips that slow start needs, as it doubles a window of 10 segments (RFC 6928)."""
+        return ceil(self.size / (10 * self.mss)).bit_length() if self.mss else 0
+
+    def rate_with(self, round_trips: int) -> float:
+        """Return the rate if slow start had taken this many round trips."""
+        return self.rate * self._speedup((self.rounds - round_trips) * self.rtt)
+
+    def path_factor(self, rtt: float) -> float:
+        """Return how much faster the transfer would have been on a path with this RTT, if that is shorter."""
+        return self._speedup(self.rounds * max(0.0, self.rtt - rtt))
+
+    def _speedup(self, saved: float) -> float:
+        return 1 / max(0.01, 1 - saved * self.rate / max(1, self.size))
+
+
+@dataclass(frozen=True)
+class IdleSample:
+    """What happened when data was sent on idle connections.
+
+    Attributes:
+        seconds: how long they had carried no packet; None if none was established.
+        control: a new connection worked at the same time.
+    """
+
+    pair: NodePair
+    seconds: float | None
+    survived: bool
+    reset: bool
+    control: bool
+
+
+@dataclass(frozen=True)
+class IdleConnections:
+    """Connections that were opened at the start of the run and first used at its end."""
+
+    samples: tuple[IdleSample, ...] = ()
+    gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class ConntrackTable:
+    """A node's netfilter connection tracking. `timeout` is that of established TCP connections, in seconds."""
+
+    region: str
+    node: str
+    entries: int
+    limit: int
+    timeout: int
+    loose: bool
+
+
+@dataclass(frozen=True)
+class Conntrack:
+    """The nodes' connection tracking. `untracked` counts the nodes without the kernel module."""
+
+    tables: tuple[ConntrackTable, ...] = ()
+    untracked: int = 0
+    gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class PayloadAttempt:
+    """One connection to a database port; see `meshproof.probes.agent.payloads.exchange_payload`."""
+
+    outcome: str
+    sent: int = 0
+    lost: int = 0
+    acked: int = 0
+    received: int = 0
+    unacked: bool = False
+    mss: int = 0
+    rtt_us: int = 0
+
+
+@dataclass(frozen=True)
+class PayloadExchange:
+    """The connections from a pod to a port of a database pod, alternately with the full and a small MSS."""
+
+    pair: NodePair
+    pod: str
+    port: int
+    attempts: tuple[PayloadAttempt, ...]
+
+    @property
+    def size_dependent(self) -> bool:
+        """Whether only the connections with full-size segments stalled, and did so twice."""
+        return [attempt.outcome for attempt in self.attempts] == ["stalled", "answered", "stalled", "answered"]
+
+
+class SampleKind(str, Enum):
+    """The target of a `ServiceSample`: the pods' resolver, a DNS pod, a remote zone's upstream or the SQL Service."""
+
+    RESOLVER = "resolver"
+    SERVER = "server"
+    UPSTREAM = "upstream"
+    DATABASE = "database"
+
+
+@dataclass(frozen=True)
+class ServiceSample:
+    """Repeated requests from the probe pod of a node, given as (region, name). UDP is not retransmitted.
+
+    Attributes:
+        target: for messages, such as "DNS pod coredns-0 on node-1".
+        zone: the remote region whose zone was queried, or "".
+        rounds: (failures, trials). A second round follows only a failure.
+        error: an RCODE or a `ProbeOutcome` of the first round, or "".
+    """
+
+    source: tuple[str, str]
+    kind: SampleKind
+    target: str
+    zone: str = ""
+    rounds: tuple[tuple[int, int], ...] = ()
+    error: str = ""
+
+    @property
+    def failures(self) -> int:
+        """The sum over the rounds."""
+        return sum(failures for failures, _ in self.rounds)
+
+    @property
+    def trials(self) -> int:
+        """The sum over the rounds."""
+        return sum(trials for _, trials in self.rounds)
+
+
+@dataclass(frozen=True)
+class DatabasePorts:
+    """Full-size exchanges with the database's own pods, and connections to its Service."""
+
+    exchanges: tuple[PayloadExchange, ...] = ()
+    sent_bytes: int = 0
+    gaps: tuple[Gap, ...] = ()
+    samples: tuple[ServiceSample, ...] = ()
+
+
+@dataclass(frozen=True)
+class RouteLookup:
+    """The kernel's routing decision on `pair.source` for a database pod on `pair.target`, as by `ip route get`.
+
+    Attributes:
+        origin: the local pod whose packet is forwarded; None for the node's own.
+        ports: the TCP ports with this result.
+        route: "via GATEWAY dev DEVICE", or the type of a route or rule that discards the packet, such as "blackhole".
+        reference: the same for the probe pod on the target node; "" if there is none, or the target is local or
+            in the host network.
+    """
+
+    pair: NodePair
+    pod: str
+    address: IPv4Address
+    origin: IPv4Address | None
+    ports: tuple[int, ...]
+    route: str
+    reference: str = ""
+
+    @property
+    def discarded(self) -> bool:
+        """Whether the kernel does not forward the packet."""
+        return "dev " not in self.route
+
+
+@dataclass(frozen=True)
+class DatabaseRoutes:
+    """The routing decisions of every node for the database pods."""
+
+    lookups: tuple[RouteLookup, ...] = ()
+    gaps: tuple[Gap, ...] = ()

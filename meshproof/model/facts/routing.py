@@ -1,0 +1,79 @@
+"""Facts from each node's BGP daemon: sessions and the RIB."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
+
+from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.shared_rows import (
+    Rows,
+)
+
+
+@dataclass(frozen=True)
+class BgpSession:
+    """One end of a BGP session.
+
+    Attributes:
+        state: the FSM state (RFC 4271, section 8), or "Down" if administratively disabled.
+        error: the last error, or "". An Established session can retain an earlier error.
+        reflector_client: the peer is a route reflector client of this node.
+        imported: the number of routes accepted from the peer; None if not reported.
+        hold_time: the negotiated hold time in seconds.
+        recovering: graceful restart recovery is in progress (RFC 4724), so the FIB can hold stale routes.
+    """
+
+    region: str
+    node: str
+    name: str
+    peer_address: IPv4Address | None
+    peer_as: int | None
+    state: str
+    local_as: int | None = None
+    error: str = ""
+    reflector_client: bool = False
+    imported: int | None = None
+    exported: int | None = None
+    hold_time: float | None = None
+    recovering: bool = False
+
+    @property
+    def established(self) -> bool:
+        """Whether the session is in the Established state."""
+        return self.state == "Established"
+
+
+@dataclass(frozen=True)
+class RibRoute:
+    """A route in a node's RIB.
+
+    Attributes:
+        protocol: the BIRD protocol instance that learned it ("Node_10_1_1_10", "static1", "kernel1").
+        kind: "unicast", "blackhole", "unreachable", "prohibit" or "multipath".
+        best: the route is the best path for its prefix.
+        from_bgp: the route was learned over BGP, and `as_path` and `next_hop` are its path attributes.
+        as_path: neighbor AS first, origin last; empty for routes from the local AS.
+    """
+
+    region: str
+    node: str
+    prefix: IPv4Network
+    protocol: str
+    kind: str
+    best: bool
+    from_bgp: bool = False
+    next_hop: IPv4Address | None = None
+    as_path: tuple[int, ...] = ()
+    learned_from: IPv4Address | None = None
+    device: str | None = None
+    gateway: IPv4Address | None = None
+
+
+@dataclass(frozen=True)
+class Routing:
+    """The BGP sessions and RIBs of all nodes."""
+
+    sessions: tuple[BgpSession, ...]
+    routes: Rows[RibRoute]
+    gaps: tuple[Gap, ...] = ()

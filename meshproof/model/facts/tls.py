@@ -1,0 +1,183 @@
+"""Facts about the database's certificates, keys, TLS handshakes and login attempts.
+
+Facts never contain private key material. A private key is identified by the fingerprint of its public key.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import Enum
+from ipaddress import IPv4Address
+
+from meshproof.model.facts.gap import Gap
+
+
+@dataclass(frozen=True)
+class Certificate:
+    """An X.509 certificate (RFC 5280). Serial and fingerprints are hexadecimal; times are timezone-aware.
+
+    Attributes:
+        subject: the subject's common name.
+        issuer: the issuer's common name.
+        fingerprint: SHA-256 of the certificate.
+        key: SHA-256 of its SubjectPublicKeyInfo.
+        issuer_key: `key` of the signing certificate; "" if that was not observed with it.
+        names: DNS SANs, including wildcards.
+        addresses: IPv4 SANs.
+        is_ca: the CA flag of basicConstraints.
+        server: the extended key usage includes serverAuth, or is absent.
+        client: the extended key usage includes clientAuth, or is absent.
+    """
+
+    subject: str
+    issuer: str
+    serial: str
+    fingerprint: str
+    key: str
+    issuer_key: str
+    not_before: datetime
+    not_after: datetime
+    names: tuple[str, ...]
+    addresses: tuple[IPv4Address, ...]
+    is_ca: bool
+    server: bool
+    client: bool
+
+
+@dataclass(frozen=True)
+class SecretEntry:
+    """A data entry of a Secret in a database namespace.
+
+    Attributes:
+        entry: its name, such as "node.crt".
+        certificates: in PEM order.
+        private_key: the `Certificate.key` that matches the entry's private key; "" if it has none.
+        mounted: a database pod has the Secret as a volume.
+        renewed: cert-manager or the Helm chart's self-signer manages the Secret.
+    """
+
+    region: str
+    namespace: str
+    secret: str
+    entry: str
+    certificates: tuple[Certificate, ...] = ()
+    private_key: str = ""
+    mounted: bool = False
+    renewed: bool = False
+
+
+@dataclass(frozen=True)
+class MountedFile:
+    """A file mounted in a database pod.
+
+    Attributes:
+        mode: permission bits, such as 0o400.
+        owner: UID inside the pod.
+        private_key: whether the file contains a private key.
+        is_ca_key: whether that key belongs to a CA certificate.
+        key: the `Certificate.key` that matches the private key, or "".
+        ca_bundle: the certificates, if this is `ca.crt` in the certificate directory.
+    """
+
+    region: str
+    pod: str
+    path: str
+    mode: int
+    owner: int
+    private_key: bool
+    is_ca_key: bool = False
+    key: str = ""
+    ca_bundle: tuple[Certificate, ...] = ()
+
+
+class DatabasePort(str, Enum):
+    """A listening port of the database."""
+
+    SQL = "sql"
+    RPC = "rpc"
+    CONSOLE = "console"
+
+
+@dataclass(frozen=True)
+class PresentedChain:
+    """The result of a TLS handshake with a database pod from another region.
+
+    Attributes:
+        source: the client's region.
+        region: the pod's region.
+        name: the hostname that the client verified. If it belongs to another region's pod, verification must fail.
+        chain: the presented certificates, leaf first.
+        verified: whether the chain is valid for `name` under the planned CA; None if the TCP connection failed.
+        version: such as "TLSv1.3".
+        detail: the verification or connection error.
+    """
+
+    source: str
+    region: str
+    pod: str
+    port: DatabasePort
+    name: str
+    chain: tuple[Certificate, ...]
+    verified: bool | None
+    version: str = ""
+    detail: str = ""
+
+
+class LoginKind(str, Enum):
+    """The credentials of a login attempt. All but AUTHORIZED must be rejected."""
+
+    AUTHORIZED = "authorized"
+    """The credentials of `database.access`: the positive control."""
+
+    PLAINTEXT = "plaintext"
+
+    WITHOUT_CREDENTIALS = "without-credentials"
+    """TLS, but neither certificate nor password."""
+
+    FOREIGN_CERTIFICATE = "foreign-certificate"
+    """A client certificate with the correct common name, signed by an untrusted CA."""
+
+    PUBLISHED_PASSWORD = "published-password"  # noqa: S105 - not a password
+    """A demo user with the password from public tutorials."""
+
+    FOREIGN_NODE = "foreign-node"
+    """A node certificate signed by an untrusted CA, used for inter-node RPC or replication."""
+
+
+@dataclass(frozen=True)
+class Login:
+    """The result of a login attempt at a database pod from the region `source`.
+
+    Attributes:
+        user: "" for HTTP requests.
+        accepted: None if the attempt failed for a reason unrelated to authentication.
+        detail: the server's message or HTTP status line.
+    """
+
+    source: str
+    region: str
+    pod: str
+    port: DatabasePort
+    attempt: LoginKind
+    user: str
+    accepted: bool | None
+    detail: str = ""
+
+
+@dataclass(frozen=True)
+class Tls:
+    """The fact family "tls".
+
+    Attributes:
+        at: the time of observation. Validity is judged against it, so that a replay gives the same verdict.
+        trusted_cas: the planned CA certificates.
+    """
+
+    at: datetime
+    trusted_cas: tuple[Certificate, ...] = ()
+    secrets: tuple[SecretEntry, ...] = ()
+    files: tuple[MountedFile, ...] = ()
+    presented: tuple[PresentedChain, ...] = ()
+    logins: tuple[Login, ...] = ()
+    gaps: tuple[Gap, ...] = ()

@@ -1,0 +1,312 @@
+"""Serializable description of a running environment: its clusters, access details and capabilities."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import Enum
+from ipaddress import IPv4Address
+
+from meshproof.model.plan import BgpTopology, Plan
+
+DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
+
+DEFAULT_FULL_MESH_LIMIT = 100_000
+"""Ordered pod pairs, equivalent to 316 pods: about one minute of probing with two CPUs."""
+
+
+class Capability(str, Enum):
+    """A feature or permission that a check can depend on. Checks never refer to a provider by name."""
+
+    BGP = "bgp"
+    """Routes are exchanged by BGP; sessions and RIB can be read in the routing daemon."""
+
+    TUNNEL_MAP = "tunnel-map"
+    """Cilium agents program the data path from BPF maps."""
+
+    NATIVE_ROUTING = "native-routing"
+    """The VPC routes pod addresses."""
+
+    ENCRYPTION = "encryption"
+    """The CNI encrypts pod traffic. Follows from the plan."""
+
+    CLOUD_NETWORK = "cloud-network"
+    """The VPC configuration is available from the cloud API, a file or the lab."""
+
+    NODE_PROBES = "node-probes"
+    """Probe pods may use the host network."""
+
+    PROBE_TRAFFIC = "probe-traffic"
+    """Firewalls between the regions allow ICMP and the ports of the probes. Follows from the plan."""
+
+    EGRESS_TARGET = "egress-target"
+    """The environment file names an external host that echoes the client's source address."""
+
+    DISRUPTION = "disruption"
+    """Checks may restart agents, drain nodes and inject outages."""
+
+    FEDERATION = "federation"
+    """Clusters sync endpoint identities, by Cilium Cluster Mesh or Calico RemoteClusterConfigurations."""
+
+    CONTROL_PLANE = "control-plane"
+    """The mesh has a control plane Deployment: Typha or clustermesh-apiserver. Follows from the plan."""
+
+    NODE_SHELL = "node-shell"
+    """The provider can run privileged commands on nodes."""
+
+    PACKET_CAPTURE = "packet-capture"
+    """Host-network probe pods may capture and craft packets (NET_RAW)."""
+
+    WORKLOAD_PROBES = "workload-probes"
+    """Host-network probe pods may send probes from the network namespaces of the database's pods and its clients."""
+
+    WORKLOAD_LISTENERS = "workload-listeners"
+    """They may also open temporary UDP and SCTP listeners in the network namespaces of the database's pods."""
+
+    OUTSIDE = "outside"
+    """Probes can run on an external host that no firewall rule authorizes."""
+
+    DATABASE_PODS = "database-pods"
+    """The database's pods and Services exist under their planned names, but may not be serving."""
+
+    DATABASE_WORKLOAD = "database-workload"
+    """The database itself is deployed, not a lab's placeholder pods. Follows from `DATABASE`."""
+
+    DATABASE = "database"
+    """The database is serving or starting, and the environment provides login credentials."""
+
+    POLICY = "policy"
+    """The environment declares its intended network policy, and test pods may use the labels of its roles."""
+
+
+ABSENT_BY_DESIGN = {
+    Capability.BGP: "the design has no BGP (cni.kind, cni.bgp)",
+    Capability.TUNNEL_MAP: "cni.kind is not cilium-clustermesh",
+    Capability.FEDERATION: "the design has no federation (cni.federation)",
+    Capability.CONTROL_PLANE: "the design has neither Typha (cni.typha) nor a clustermesh-apiserver",
+    Capability.NATIVE_ROUTING: "the design has no native routing (cni.kind, cni.encapsulation)",
+    Capability.ENCRYPTION: "cni.encryption is none",
+}
+"""Capabilities that describe the design. A check that lacks one is not applicable, for this reason."""
+
+ENABLED_BY = {
+    Capability.DATABASE_PODS: "the database section",
+    Capability.DATABASE_WORKLOAD: "the database section",
+    Capability.DATABASE: "database.access",
+    Capability.POLICY: "the policy section",
+    Capability.CLOUD_NETWORK: "underlay.cloud_facts",
+    Capability.NODE_PROBES: "probes.host_network",
+    Capability.PACKET_CAPTURE: "probes.capture (with the extra meshproof[capture])",
+    Capability.WORKLOAD_PROBES: "probes.workload_access",
+    Capability.WORKLOAD_LISTENERS: "probes.workload_access: listen",
+    Capability.PROBE_TRAFFIC: "underlay.probe_traffic",
+    Capability.EGRESS_TARGET: "the egress section",
+    Capability.NODE_SHELL: "the ssh section",
+    Capability.OUTSIDE: "the outside section",
+    Capability.DISRUPTION: "--allow-disruption",
+}
+"""All other capabilities, with the key or flag that enables each. A check that lacks one is not tested."""
+
+
+class VantageKind(str, Enum):
+    """The network location of a vantage point."""
+
+    NODE = "node"
+    """On a node, with root privileges."""
+
+    ROUTER = "router"
+    """On the path between two regions (lab only)."""
+
+    ADMIN = "admin"
+    """Outside the regions, at an administrator address, such as that of the runner."""
+
+    INTERNET = "internet"
+    """Outside the regions, at an unauthorized address."""
+
+
+class OutageMode(str, Enum):
+    """A type of failure to inject into a region."""
+
+    PODS = "pods"
+    """Kill the region's database pods and keep them down."""
+
+    ISOLATION = "isolation"
+    """Partition the region from the others; its processes keep running."""
+
+    POWER = "power"
+    """Simulate a power loss: take node links down, then kill the database and DCS processes."""
+
+    ONE_WAY = "one-way"
+    """Drop the region's outbound packets only (asymmetric partition)."""
+
+    HANG = "hang"
+    """Suspend the database processes with SIGSTOP; their connections stay open."""
+
+    CONTROL_PLANE = "control-plane"
+    """Stop the Kubernetes control plane; pods keep running."""
+
+    ROUTING = "routing"
+    """Restart the route reflector's BGP daemon or the Cluster Mesh kvstore."""
+
+    POD_EACH = "pod-each"
+    """Kill one database pod in every region simultaneously."""
+
+    SHUTDOWN = "shutdown"
+    """Terminate one database pod gracefully."""
+
+
+@dataclass(frozen=True)
+class VantagePoint:
+    """A host, other than a pod, on which probe commands can run.
+
+    Attributes:
+        name: the node name, or a display name for reports.
+        command: the argv prefix that runs a command there ("ssh", "-o", ..., "host"); empty for the runner.
+        region: set for nodes and routers only.
+        address: its source address, if known. Targets may see another one after SNAT.
+    """
+
+    kind: VantageKind
+    name: str
+    command: tuple[str, ...]
+    region: str = ""
+    address: IPv4Address | None = None
+
+
+@dataclass(frozen=True)
+class ClusterHandle:
+    """The kubeconfig file and context of one region's cluster, and `probes.request_timeout`."""
+
+    region: str
+    kubeconfig: str
+    context: str
+    request_timeout: timedelta = DEFAULT_REQUEST_TIMEOUT
+
+
+@dataclass(frozen=True)
+class ClusterIdentity:
+    """The cluster that a run reached, and as whom. A value that could not be read is None.
+
+    Attributes:
+        server: the API server's URL.
+        uid: the UID of the kube-system namespace, which is constant for a cluster's lifetime.
+        version: the API server's version.
+        user: the user name that the API server authenticated.
+    """
+
+    region: str
+    server: str | None = None
+    uid: str | None = None
+    version: str | None = None
+    user: str | None = None
+
+
+@dataclass(frozen=True)
+class DatabaseAccess:
+    """Database login settings. Credentials are referenced by path and never stored in the fleet.
+
+    Attributes:
+        ca_file: path of the CA certificate that verifies the servers.
+        certificate: path of the client certificate; None with password authentication.
+        key: path of the client key.
+        password: path of the password file; None with certificate authentication.
+        addresses: (region, host, port) of endpoints that the runner can reach. Other regions are reached through their
+            probe pods.
+    """
+
+    user: str
+    ca_file: str
+    certificate: str | None = None
+    key: str | None = None
+    password: str | None = None
+    addresses: tuple[tuple[str, str, int], ...] = ()
+
+
+@dataclass(frozen=True)
+class CloudAccount:
+    """An AWS account ("aws") or Azure subscription ("azure"), and the outages that may be injected through its API."""
+
+    cloud: str
+    id: str
+    outage_modes: frozenset[OutageMode]
+
+
+@dataclass(frozen=True)
+class PodSettings:
+    """What a cluster requires of every pod that meshproof creates.
+
+    Attributes:
+        pull_secrets: names of Secrets in the pod's namespace.
+        requests: (resource, quantity). If it or `limits` is set, they replace the resources of every container.
+    """
+
+    pull_secrets: tuple[str, ...] = ()
+    priority_class: str | None = None
+    labels: tuple[tuple[str, str], ...] = ()
+    requests: tuple[tuple[str, str], ...] = ()
+    limits: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True)
+class Fleet:
+    """A running environment.
+
+    Attributes:
+        provider: the provider's name ("attach", "lab", ...), for reports only.
+        clusters: one handle per region, in plan order.
+        stand_ins: (component, substitute) for simulated components, such as ("encapsulation", "VXLAN for IPIP").
+        kubernetes: the API server versions; "" if Kubernetes is listed in `stand_ins`.
+        state_dir: the state directory of a lab or provisioned environment.
+        probe_image: any image with python3 >= 3.8.
+        probes_per_node: the number of pod-network probe pods on each node.
+        full_mesh_limit: above this many ordered pod or node pairs, only a sample is probed (see `sampling`).
+        database: None if no login is configured.
+        outage_modes: the outages that the provider can inject.
+        outage_timer: whether a Job restores scaled-down workloads if the runner is lost.
+        partition_image: the image of the DaemonSet that partitions a region; None unless the environment opts in.
+        cloud_facts: the source of the VPC configuration: "aws", "azure", a file path, or None.
+        cloud_account: set if the nodes were provisioned by meshproof or the file opts in to cloud outages.
+        identities: one per region, for reports only.
+    """
+
+    plan: Plan
+    provider: str
+    clusters: tuple[ClusterHandle, ...]
+    capabilities: frozenset[Capability]
+    stand_ins: tuple[tuple[str, str], ...] = ()
+    kubernetes: str = ""
+    state_dir: str | None = None
+    probe_image: str = "python:3.12-slim"
+    probe_namespace: str = "meshproof"
+    pod_settings: PodSettings = PodSettings()
+    probes_per_node: int = 1
+    full_mesh_limit: int = DEFAULT_FULL_MESH_LIMIT
+    vantage_points: tuple[VantagePoint, ...] = ()
+    database: DatabaseAccess | None = None
+    outage_modes: frozenset[OutageMode] = frozenset()
+    outage_timer: bool = False
+    partition_image: str | None = None
+    cloud_facts: str | None = None
+    cloud_account: CloudAccount | None = None
+    identities: tuple[ClusterIdentity, ...] = ()
+
+    @property
+    def effective_capabilities(self) -> frozenset[Capability]:
+        """The provider's capabilities and those that follow from them."""
+        given = self.capabilities
+        implied = {
+            Capability.NATIVE_ROUTING: self.plan.vpc_routes_pods,
+            Capability.ENCRYPTION: self.plan.encrypted,
+            Capability.PROBE_TRAFFIC: self.plan.underlay.probe_traffic,
+            Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given or (Capability.BGP in given and self.plan.typha),
+            Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,
+        }
+        absent = {Capability.BGP} if self.plan.bgp is BgpTopology.NONE else set()
+        return (given - absent) | {capability for capability, holds in implied.items() if holds}
+
+    def cluster(self, region: str) -> ClusterHandle:
+        """Return the handle of a region's cluster. Raises KeyError if the region is unknown."""
+        for handle in self.clusters:
+            if handle.region == region:
+                return handle
+        raise KeyError(region)

@@ -1,0 +1,112 @@
+"""Format and group nodes, lists and quantities for concise findings."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Hashable, Iterable
+from typing import TypeAlias, TypeVar
+
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding
+
+NodeKey: TypeAlias = tuple[str, str]
+"""(region, name). A name alone is ambiguous: a faulty mesh can use it in two clusters."""
+
+
+MAX_EXCEPTIONS = 2
+"""Up to this many unaffected members are listed as "all ... but X" instead of listing the affected ones."""
+
+Location = TypeVar("Location", bound=Hashable)
+Item = TypeVar("Item")
+
+
+def pluralize(number: int, noun: str) -> str:
+    """Format a number with its noun: "1 node", "4 nodes"."""
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def check_file_first(keys: str, advice: str) -> str:
+    """Return a remedy that suggests checking these keys of the environment file before changing the clusters."""
+    return f"first check {keys} in the environment file; if the file is right, {advice}"
+
+
+def format_list(items: Iterable[object], limit: int = 3) -> str:
+    """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit."""
+    texts = [str(item) for item in items]
+    shown = texts if len(texts) <= limit + 1 else texts[:limit]
+    rest = len(texts) - len(shown)
+    if rest:
+        return f"{', '.join(shown)} and {rest} more"
+    return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
+
+
+def describe_members(members: Collection[NodeKey], population: Iterable[NodeKey], noun: str) -> str:
+    """Summarize a set of nodes or pods: "all 4 pods of us-east-1", "all pods but X", or their names.
+
+    `meshproof.analysis.diagnosis.root_cause` parses these phrases.
+
+    Args:
+        members: (region, name) of each member.
+        population: the full set of which the members are a subset.
+        noun: a plural noun, such as "pods".
+    """
+    by_region: defaultdict[str, set[str]] = defaultdict(set)
+    for region, name in population:
+        by_region[region].add(name)
+    selected: defaultdict[str, set[str]] = defaultdict(set)
+    for region, name in members:
+        selected[region].add(name)
+    full_regions = {region for region, names in selected.items() if len(names) > 1 and names == by_region[region]}
+    if len(full_regions) > 1 and full_regions == {region for region, names in by_region.items() if names}:
+        return f"all {len(members)} {noun}"
+    others = [(region, name) for region in sorted(by_region) for name in sorted(by_region[region] - selected[region])]
+    if 0 < len(others) <= MAX_EXCEPTIONS < len(members):
+        return f"all {noun} but {format_list(map(qualify_name, others))}"
+    parts = [f"all {len(selected[region])} {noun} of {region}" for region in sorted(full_regions)]
+    names = [
+        qualify_name((region, name))
+        for region in sorted(selected.keys() - full_regions)
+        for name in sorted(selected[region])
+    ]
+    return format_list([*parts, *([format_list(names)] if names else [])])
+
+
+def group_by_location(deviations: Iterable[tuple[Location, Item]]) -> list[tuple[frozenset[Location], list[Item]]]:
+    """Group (location, item) pairs so that items with identical sets of locations form one group.
+
+    Groups are ordered by the number of pairs that they cover, descending, then by first appearance.
+    """
+    locations_by_item: dict[Item, set[Location]] = {}
+    for location, item in deviations:
+        locations_by_item.setdefault(item, set()).add(location)
+    groups: dict[frozenset[Location], list[Item]] = {}
+    for item, locations in locations_by_item.items():
+        groups.setdefault(frozenset(locations), []).append(item)
+    return sorted(groups.items(), key=lambda group: -len(group[0]) * len(group[1]))
+
+
+def missing_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
+    """Return a gap finding for each planned region that was not observed. `what` names the facts ("its pools")."""
+    known = set(observed)
+    return [
+        Finding(f"cluster {region.name}", f"{what} to be observed", "nothing was observed")
+        for region in plan.regions
+        if region.name not in known
+    ]
+
+
+def qualify_name(member: NodeKey) -> str:
+    """Return REGION/NAME for a node or pod, or only NAME if it starts with the region."""
+    region, name = member
+    return name if name.startswith(region) else f"{region}/{name}"
+
+
+def format_megabytes(number: int) -> str:
+    """Format a byte count: "4.19 MB"."""
+    return f"{number / 1e6:{'.3g' if number < 999e6 else '.0f'}} MB"
+
+
+def escape_controls(text: str) -> str:
+    r"""Show C0 and C1 control characters, except line breaks and tabs, as `\x1b`: a terminal would act on them."""
+    return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", lambda match: f"\\x{ord(match[0]):02x}", text)

@@ -1,0 +1,174 @@
+"""The result of verifying a requirement, and the rules that derive it from violations and missing facts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+from meshproof.model.layer import Layer
+
+UNOBSERVED = "could not observe: "
+"""Precedes the error of a request that failed despite retries. Facts keep errors as text only."""
+
+
+class Outcome(str, Enum):
+    """The result of a requirement in one run, as written to compliance.json. Members are ordered best to worst."""
+
+    MET = "met"
+    NOT_APPLICABLE = "not-applicable"
+    NOT_COVERED = "not-covered"
+    WAIVED = "waived"
+    NOT_TESTED = "not-tested"
+    INCONCLUSIVE = "inconclusive"
+    VIOLATED = "violated"
+
+    @property
+    def rank(self) -> int:
+        """The position from best (0) to worst."""
+        return list(Outcome).index(self)
+
+
+@dataclass(frozen=True)
+class Finding:
+    """One violation or missing fact.
+
+    Attributes:
+        subject: the affected object or path ("us-east-1/node-2 -> 192.168.70.0/26"). Waivers match this text, and root
+            cause analysis extracts region and node names from it.
+        cause: the likely cause, if the facts indicate one.
+        layer: the layer of the fault, if it differs from that of the requirement.
+    """
+
+    subject: str
+    expected: str
+    observed: str
+    cause: str | None = None
+    layer: Layer | None = None
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """A judge's result for one requirement.
+
+    Attributes:
+        outcome: a judge returns met, violated, inconclusive, not applicable or not tested.
+        expected: the required state, in one sentence with values.
+        observed: the actual state, in one sentence with values.
+        findings: the violations, most significant first, followed by the gaps.
+        examined: the number of objects examined. A verdict with none is never met.
+        cause: the likely cause.
+        remedy: the corrective action, if it depends on the facts.
+        warnings: remarks for the report that do not affect the outcome.
+        layer: the lowest layer among the violations; None if any of them has no layer.
+        gaps: the findings of a violated verdict that are missing facts rather than violations.
+        opt_in: not tested only because an optional feature is off; see `not_tested`.
+        needs_all_outages: that feature is `--outages all`, without which the headline can still be PASSED.
+    """
+
+    outcome: Outcome
+    expected: str
+    observed: str
+    findings: tuple[Finding, ...] = ()
+    examined: int = 0
+    cause: str | None = None
+    remedy: str | None = None
+    warnings: tuple[str, ...] = field(default=())
+    layer: Layer | None = None
+    gaps: tuple[Finding, ...] = ()
+    opt_in: bool = False
+    needs_all_outages: bool = False
+
+
+def conclude(
+    *,
+    expected: str,
+    examined: int,
+    violations: Iterable[Finding] = (),
+    gaps: Iterable[Finding] = (),
+    reference_gaps: Iterable[Finding] = (),
+    what: str = "objects",
+    measured: str = "",
+    cause: str | None = None,
+    remedy: str | None = None,
+    warnings: Sequence[str] = (),
+) -> Verdict:
+    """Build a verdict from a judge's findings.
+
+    The outcome is violated if there is a violation, even if other facts are missing. Otherwise it is inconclusive if
+    there is a gap or nothing was examined, and else met: "9/9 WHAT conform (MEASURED)".
+
+    Args:
+        expected: the required state in one sentence.
+        examined: the number of objects examined.
+        violations: observed deviations from the plan.
+        gaps: required facts that are missing.
+        reference_gaps: gaps in reference data, such as the node list. These void all violations: "belongs to no node"
+            proves nothing if a cluster's nodes could not be listed.
+        what: a plural noun phrase for the examined objects ("node pairs").
+        measured: the observed values (see `meshproof.model.measurements`), or the one closest to its limit.
+        cause: the likely cause; defaults to that of the first violation.
+        remedy: the corrective action, if it depends on the facts; defaults to the remedy in the catalogue.
+        warnings: remarks that do not affect the outcome.
+    """
+    violated, missing = tuple(violations), tuple(gaps)
+    if unread := tuple(reference_gaps):
+        violated, missing = (), tuple(dict.fromkeys((*unread, *missing)))
+    if violated:
+        first = violated[0]
+        more = f" (and {len(violated) - 1} more)" if len(violated) > 1 else ""
+        return Verdict(
+            Outcome.VIOLATED,
+            expected,
+            f"{first.subject}: {first.observed}{more}",
+            violated + missing,
+            examined,
+            cause or first.cause,
+            remedy,
+            tuple(warnings),
+            _lowest_layer(violated),
+            missing,
+        )
+    if missing or examined == 0:
+        observed = (
+            f"{missing[0].subject}: {missing[0].observed}"
+            + (f" (and {len(missing) - 1} more gaps)" if len(missing) > 1 else "")
+            if missing
+            else f"there were no {what} to examine"
+        )
+        # Cause and remedy apply to violations only.
+        return Verdict(Outcome.INCONCLUSIVE, expected, observed, missing, examined, None, None, tuple(warnings))
+    observed = f"{examined}/{examined} {what} conform" + (f" ({measured})" if measured else "")
+    return Verdict(Outcome.MET, expected, observed, (), examined, None, None, tuple(warnings))
+
+
+def not_applicable(expected: str, reason: str) -> Verdict:
+    """Return the verdict for a component that the design lacks. This must follow from the plan, never from facts."""
+    return Verdict(Outcome.NOT_APPLICABLE, expected, reason)
+
+
+def not_tested(expected: str, reason: str, *, opt_in: bool = False) -> Verdict:
+    """Return the verdict for an applicable requirement whose check lacks a section, permission or flag.
+
+    Args:
+        expected: the requirement in one sentence.
+        reason: what would enable the check ("needs database.cpu").
+        opt_in: what is missing is optional, so the requirement is outside the default scope and fails no gate.
+    """
+    return Verdict(Outcome.NOT_TESTED, expected, reason, opt_in=opt_in)
+
+
+def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:
+    """Combine the outcomes of a requirement's checks; not covered if there are none.
+
+    Not-applicable outcomes count only if there is no other, because a requirement can have one check per CNI.
+    """
+    candidates = list(outcomes)
+    applicable = [outcome for outcome in candidates if outcome is not Outcome.NOT_APPLICABLE]
+    return max(applicable or candidates, key=lambda outcome: outcome.rank, default=Outcome.NOT_COVERED)
+
+
+def _lowest_layer(findings: Sequence[Finding]) -> Layer | None:
+    order = list(Layer)
+    layers = [finding.layer for finding in findings]
+    return None if None in layers else min((layer for layer in layers if layer), key=order.index, default=None)

@@ -1,0 +1,205 @@
+"""Aggregate the results of the checks into one verdict per requirement, and link violations to their causes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from meshproof.analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
+from meshproof.model.catalogue import Catalogue, Requirement
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.verdict import UNOBSERVED, Outcome, worst_outcome
+from meshproof.reporting.model import count_verdicts
+from meshproof.reporting.results import CheckResult
+from meshproof.storage.evidence import EvidenceRecord
+from meshproof.storage.selection import SelectedCheck
+
+NOT_RUN = "the run ended before this check"
+
+
+@dataclass(frozen=True)
+class RequirementResult:
+    """The result of one requirement: the worst outcome among its applicable checks.
+
+    Attributes:
+        checks: the worst phase of each check, with the total duration of its phases.
+        follows_from: violated requirements that can explain this result, lowest layer first.
+        opt_in: not tested only because an optional feature is off.
+    """
+
+    requirement: Requirement
+    verdict: Outcome
+    reason: str
+    checks: tuple[CheckResult, ...] = ()
+    follows_from: tuple[str, ...] = ()
+    opt_in: bool = False
+
+    @property
+    def deciding_check(self) -> CheckResult | None:
+        """The check that decided the verdict."""
+        return next((check for check in self.checks if check.verdict is self.verdict), None)
+
+    @property
+    def expected(self) -> str:
+        """The required state that corresponds to `reason`; the title if no judge stated one."""
+        stated = [check.expected for check in self.checks if check.verdict is self.verdict]
+        relevant = stated if self.verdict is Outcome.MET else stated[:1]
+        return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
+
+    @property
+    def unobserved(self) -> bool:
+        """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
+        return self.verdict is Outcome.INCONCLUSIVE and UNOBSERVED in self.reason
+
+    @property
+    def rank(self) -> int:
+        """The number of possible causes, as a sort key that puts independent violations first."""
+        return len(self.follows_from)
+
+    @property
+    def evidence(self) -> tuple[EvidenceRecord, ...]:
+        """The distinct evidence files of its checks."""
+        return tuple(dict.fromkeys(record for check in self.checks for record in check.evidence))
+
+    @property
+    def objects(self) -> tuple[str, ...]:
+        """The subjects of its findings, as a waiver must name them."""
+        return tuple(dict.fromkeys(subject for check in self.checks for subject in check.subjects))
+
+    @property
+    def remarks(self) -> tuple[str, ...]:
+        """The distinct warnings of its checks."""
+        return tuple(dict.fromkeys(warning for check in self.checks for warning in check.warnings))
+
+
+@dataclass(frozen=True)
+class RunResults:
+    """The results of all requirements, in catalogue order."""
+
+    rows: tuple[RequirementResult, ...]
+    root_cause: RootCause | None = None
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The number of requirements per outcome, including zeros."""
+        return count_verdicts(row.verdict for row in self.rows)
+
+    def with_outcome(self, verdict: Outcome) -> tuple[RequirementResult, ...]:
+        """Return the results with this outcome."""
+        return tuple(row for row in self.rows if row.verdict is verdict)
+
+    def row(self, requirement: str) -> RequirementResult:
+        """Return the result of a requirement. Raises KeyError if the id is unknown."""
+        for row in self.rows:
+            if row.requirement.id == requirement:
+                return row
+        raise KeyError(requirement)
+
+
+def aggregate_results(
+    catalogue: Catalogue,
+    selected: Sequence[SelectedCheck],
+    phase_results: Sequence[CheckResult],
+    *,
+    lost: Mapping[str, str],
+    fleet: Fleet | None,
+    narrowed: bool,
+    problem: str | None = None,
+    deselected: Sequence[SelectedCheck] = (),
+    nodes: Collection[str] = (),
+) -> RunResults:
+    """Combine the selected checks and their results into one result per requirement.
+
+    Args:
+        catalogue: all requirements.
+        selected: the checks that were scheduled.
+        phase_results: the results of their setup, call and teardown phases.
+        lost: error messages of unfinished checks, by node id ("worker gw0 crashed").
+        fleet: None if environment setup failed.
+        narrowed: the command line selected only some of the checks.
+        problem: the environment setup or teardown error.
+        deselected: the checks that the command line excluded.
+        nodes: the names of the nodes that are not route reflectors.
+    """
+    phases_by_check: dict[str, list[CheckResult]] = {}
+    for phase in phase_results:
+        phases_by_check.setdefault(phase.nodeid, []).append(phase)
+    results: dict[str, list[CheckResult]] = {}
+    for check in selected:
+        if check.requirement is not None:
+            phases = phases_by_check.get(check.nodeid, [])
+            result = _merge_phases(check.nodeid, check.requirement, phases, lost.get(check.nodeid), problem)
+            results.setdefault(check.requirement, []).append(result)
+    supplementary = {check.nodeid for check in selected if check.supplementary}
+    partial = {
+        check.requirement
+        for check in deselected
+        if check.requirement in results
+        and not check.supplementary
+        and not _inapplicable(catalogue.get(check.requirement), fleet, check.needs)
+    }
+    rows = [
+        _row(each, tuple(results[each.id]), supplementary, partial=each.id in partial)
+        if each.id in results
+        else _unselected_row(each, fleet, narrowed=narrowed)
+        for each in catalogue.requirements
+    ]
+    regions = [region.name for region in fleet.plan.regions] if fleet else []
+    violated = [_as_violation(row, regions, nodes) for row in rows if row.verdict is Outcome.VIOLATED]
+    return RunResults(tuple(_with_causes(row, violated, regions, nodes) for row in rows), find_root_cause(violated))
+
+
+def _merge_phases(
+    nodeid: str, requirement: str, phases: Sequence[CheckResult], lost: str | None, problem: str | None
+) -> CheckResult:
+    if lost is not None:
+        return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0)
+    if not phases:
+        reason = problem or NOT_RUN
+        return CheckResult(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0)
+    deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
+    return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
+
+
+def _row(
+    requirement: Requirement, checks: tuple[CheckResult, ...], supplementary: Container[str], *, partial: bool
+) -> RequirementResult:
+    """Combine a requirement's checks. `partial` means that an applicable check was deselected."""
+    deciding = [check for check in checks if not (check.opt_in and check.nodeid in supplementary)] or list(checks)
+    verdict = worst_outcome(check.verdict for check in deciding)
+    if verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) and partial:
+        return RequirementResult(requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks)
+    deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.opt_in)
+    reasons = tuple(dict.fromkeys(check.reason for check in deciding))
+    # A requirement is met by all of its checks together; for any other verdict the first reason is enough.
+    reason = "; ".join(reasons) if verdict is Outcome.MET else reasons[0]
+    return RequirementResult(requirement, verdict, reason, checks, opt_in=deciding[0].opt_in)
+
+
+def _unselected_row(requirement: Requirement, fleet: Fleet | None, *, narrowed: bool) -> RequirementResult:
+    if reason := _inapplicable(requirement, fleet):
+        return RequirementResult(requirement, Outcome.NOT_APPLICABLE, reason)
+    return RequirementResult(
+        requirement, Outcome.NOT_COVERED, "not selected in this run" if narrowed else "no check covers it"
+    )
+
+
+def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable[Capability] = ()) -> str:
+    verdict = requirement.skip_verdict(fleet, needs) if fleet else None
+    return verdict.observed if verdict and verdict.outcome is Outcome.NOT_APPLICABLE else ""
+
+
+def _as_violation(row: RequirementResult, regions: Sequence[str], nodes: Collection[str]) -> Violation:
+    deciding_check = row.deciding_check
+    if deciding_check is None:
+        return Violation(row.requirement)
+    return locate_violation(row.requirement, deciding_check.layer, deciding_check.subjects, regions, nodes)
+
+
+def _with_causes(
+    row: RequirementResult, violated: Sequence[Violation], regions: Sequence[str], nodes: Collection[str]
+) -> RequirementResult:
+    if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) or row.unobserved or row.reason == NOT_RUN:
+        return row
+    causes = find_causes(_as_violation(row, regions, nodes), violated)
+    return replace(row, follows_from=causes)

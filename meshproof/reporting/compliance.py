@@ -1,0 +1,223 @@
+"""Build the content of compliance.json from the results of a run."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import platform
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import cached_property
+from pathlib import Path
+from typing import Any, TypeVar
+
+from meshproof.analysis.diagnosis.contradictions import Contradiction
+from meshproof.kube.redaction import redact
+from meshproof.model.facts import Components, Database, DatabasePorts, Inventory, Mtu, PacketLoss, PathPerformance
+from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
+from meshproof.model.verdict import Outcome
+from meshproof.model.version import VERSION
+from meshproof.reporting.aggregation import RequirementResult
+from meshproof.reporting.confirm import confirm_command
+from meshproof.reporting.diagnosis import contradictions_of, root_cause_data
+from meshproof.reporting.gate import Gate
+from meshproof.reporting.loader import read_optional
+from meshproof.reporting.model import (
+    AreaTotals,
+    CheckEntry,
+    Compliance,
+    EnvironmentInfo,
+    RequirementEntry,
+    count_verdicts,
+)
+from meshproof.reporting.outages import outages_data, survival_data
+from meshproof.storage.evidence import EvidenceRecord, describe_file
+from meshproof.storage.facts import facts_file
+from meshproof.storage.manifest import Manifest, Provenance
+from meshproof.storage.run_folder import Run, count_retries
+
+F = TypeVar("F")
+
+
+@dataclass(frozen=True)
+class Report:
+    """The result of a run. With the run folder, this is all that the reports are made from.
+
+    Attributes:
+        environment: the environment's name.
+        fleet: None if environment setup failed.
+        problem: an error of the run itself, such as a failed setup.
+        replay: the origin of the facts; None for a live run.
+        command: the command line.
+    """
+
+    run: Run
+    environment: str
+    fleet: Fleet | None
+    gate: Gate
+    exit_code: int
+    problem: str | None = None
+    replay: Provenance | None = None
+    command: str = ""
+
+    @property
+    def headline(self) -> str:
+        """The gate result and the coverage, in one line."""
+        prefix = f"{self.replay.label}. " if self.replay else ""
+        return f"{prefix}{self.gate.result(self.exit_code)}: {self.gate.coverage}"
+
+    @cached_property
+    def contradictions(self) -> tuple[Contradiction, ...]:
+        """Disagreements between control plane and data path; computed only if a requirement is violated."""
+        return contradictions_of(self.run, self.fleet) if self.gate.results.with_outcome(Outcome.VIOLATED) else ()
+
+    def confirm(self, row: RequirementResult) -> str:
+        """Return the command that confirms a violation; "" if there is none."""
+        check = row.deciding_check
+        if not (self.fleet and check and row.verdict is Outcome.VIOLATED):
+            return ""
+        return confirm_command(row.requirement.confirm, next(iter(check.subjects), ""), self.fleet, self._inventory)
+
+    @cached_property
+    def probe_bytes(self) -> int:
+        """The traffic that counts towards the cap: see docs/reference/areas/gray-failures.md."""
+
+        def read(family: str, default: F) -> F:
+            return read_optional(facts_file(self.run.facts, family), type(default)) or default
+
+        measured = read("performance", PathPerformance(())).sent_bytes + read("loss", PacketLoss()).sent_bytes
+        bulk = sum(transfer.sent for transfer in read("mtu", Mtu()).transfers)
+        return measured + read("database_ports", DatabasePorts()).sent_bytes + bulk
+
+    @cached_property
+    def _inventory(self) -> Inventory:
+        return read_optional(facts_file(self.run.facts, "inventory"), Inventory) or Inventory((), (), ())
+
+
+def build_compliance(report: Report) -> Compliance:
+    """Return the content of compliance.json, with credentials redacted."""
+    return Compliance.model_validate_json(redact(Compliance.model_validate(_data(report)).model_dump_json()))
+
+
+def _data(report: Report) -> dict[str, Any]:
+    run, gate, fleet = report.run, report.gate, report.fleet
+    plan = (describe_file(run, run.fleet),) if fleet else ()
+    return {
+        "schema_version": 1,
+        "summary": report.headline,
+        "run": {
+            "id": run.id,
+            "start": run.started.isoformat(timespec="seconds"),
+            "end": datetime.now(UTC).isoformat(timespec="seconds"),
+            "version": VERSION,
+            "commit": _commit(Path(__file__).parents[2]),
+            "exit": report.exit_code,
+            "instrument_retries": count_retries(run),
+            "probe_bytes": report.probe_bytes,
+            "replay_of": _original_run(report.replay.manifest) if report.replay else None,
+            "command": report.command,
+            "user": f"{_user()}@{platform.node()}",
+            "problem": report.problem,
+        },
+        "gate": {
+            "result": gate.result(report.exit_code),
+            "level": gate.level,
+            "scope": gate.scope,
+            "requested": gate.requested,
+            "verified": gate.verified,
+            "applicable": gate.applicable,
+            "blocking": [row.requirement.id for row in gate.blocking],
+        },
+        "waivers": gate.waiver_data,
+        "environment": _environment(report.environment, fleet, run.facts),
+        "counts": gate.results.counts,
+        "areas": _areas(gate.results.rows),
+        "requirements": [_row(row, report, plan) for row in gate.results.rows],
+        "root_cause": root_cause_data(gate.results),
+        "contradictions": report.contradictions,
+        "outages": outages_data(fleet.plan, run) if fleet else [],
+        "survival": survival_data(fleet.plan, run) if fleet else [],
+    }
+
+
+def _original_run(manifest: Manifest | None) -> dict[str, str | None]:
+    if manifest is None:
+        return {"run": None, "start": None}
+    return {"run": manifest.run, "start": manifest.start.isoformat(timespec="seconds")}
+
+
+def _environment(name: str, fleet: Fleet | None, facts: Path) -> EnvironmentInfo:
+    if fleet is None:
+        return EnvironmentInfo(name=name)
+    plan = fleet.plan
+    database = read_optional(facts_file(facts, "database"), Database)
+    components = (read_optional(facts_file(facts, "components"), Components) or Components(())).components
+    versions = sorted({(each.region, each.version) for each in components if each.version})
+    return EnvironmentInfo(
+        name=plan.name,
+        provider=fleet.provider,
+        profile=plan.profile,
+        database=plan.database.engine if plan.database and Capability.DATABASE in fleet.capabilities else None,
+        database_version=database.version or None if database else None,
+        kubernetes=fleet.kubernetes or dict(fleet.stand_ins).get("kubernetes"),
+        cni=plan.cni.value,
+        cni_versions={region: tuple(each for where, each in versions if where == region) for region, _ in versions},
+        clusters=fleet.identities or tuple(ClusterIdentity(region.name) for region in plan.regions),
+        stand_ins=dict(fleet.stand_ins),
+    )
+
+
+def _areas(rows: Sequence[RequirementResult]) -> list[AreaTotals]:
+    names = {row.requirement.area: row.requirement.area_name for row in rows}
+    return [
+        AreaTotals(
+            id=area, name=name, counts=count_verdicts(row.verdict for row in rows if row.requirement.area == area)
+        )
+        for area, name in names.items()
+    ]
+
+
+def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord]) -> RequirementEntry:
+    requirement, deciding = row.requirement, row.deciding_check
+    return RequirementEntry(
+        id=requirement.id,
+        title=requirement.title,
+        area=requirement.area,
+        severity=requirement.severity,
+        level=requirement.level,
+        in_scope=report.gate.in_scope(row),
+        verdict=row.verdict,
+        expected=row.expected,
+        reason=row.reason,
+        method=requirement.method,
+        cause=deciding.cause if deciding else "",
+        remedy=deciding.remedy if deciding else "",
+        confirm=report.confirm(row),
+        repeat=deciding.repeat if deciding else "",
+        remarks=row.remarks,
+        objects=row.objects,
+        follows_from=row.follows_from,
+        tests=tuple(CheckEntry.model_validate(check, from_attributes=True) for check in row.checks),
+        evidence=(*row.evidence, *plan),
+    )
+
+
+def _user() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # a container's UID need not be in /etc/passwd
+        return str(os.getuid())
+
+
+def _commit(root: Path) -> str | None:
+    """Return the Git commit of the suites, suffixed with "-dirty" if there are local changes."""
+    if not (root / ".git").exists():  # an installed wheel may be inside an unrelated repository
+        return None
+    command = ["git", "describe", "--always", "--abbrev=40", "--exclude=*", "--dirty"]
+    try:
+        process = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=5, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return None
+    return process.stdout.strip()

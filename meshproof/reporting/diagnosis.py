@@ -1,0 +1,94 @@
+"""Load a run's facts and build the root cause and contradiction sections of its reports."""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
+from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
+from meshproof.analysis.routing.expected import is_reflector, planned_nodes
+from meshproof.model.facts import (
+    Addressing,
+    Enforcement,
+    Federation,
+    Forwarding,
+    Inventory,
+    Policies,
+    ReachabilityMatrix,
+    Routing,
+)
+from meshproof.model.fleet import Fleet
+from meshproof.reporting.aggregation import RunResults
+from meshproof.storage.facts import facts_file, read_facts
+from meshproof.storage.run_folder import Run
+
+F = TypeVar("F")
+
+
+def contradictions_of(run: Run, fleet: Fleet | None) -> tuple[Contradiction, ...]:
+    """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
+    if fleet is None:
+        return ()
+    return (*_path_contradictions(run, fleet), *_policy_contradictions(run, fleet))
+
+
+def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[str]:
+    """Return the names of the nodes that are not route reflectors; empty if the run has no inventory."""
+    if fleet is None:
+        return frozenset()
+    nodes = planned_nodes(fleet.plan, _read(run, "inventory", Inventory((), (), ())))
+    return frozenset(node.name for node in nodes if not is_reflector(fleet.plan.region(node.region), node))
+
+
+def _path_contradictions(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
+    if not _gathered(run, "inventory", "addressing", "reachability"):
+        return ()
+    observed = MeshFacts(
+        _read(run, "inventory", Inventory((), (), ())),
+        _read(run, "addressing", Addressing((), ())),
+        _read(run, "reachability", ReachabilityMatrix((), (), ())),
+        _read(run, "routing", Routing((), ())),
+        _read(run, "forwarding", Forwarding((), ())),
+        _read(run, "federation", Federation()),
+    )
+    return find_contradictions(fleet.plan, observed)
+
+
+def _policy_contradictions(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
+    if not _gathered(run, "policies", "enforcement"):
+        return ()
+    policies, enforcement = _read(run, "policies", Policies((), ())), _read(run, "enforcement", Enforcement((), ()))
+    try:
+        return find_disagreements(fleet.plan, policies, enforcement)
+    except (ValueError, TypeError, LookupError):
+        return ()  # NET-POL-022 reports invalid policy objects; the report must still be written
+
+
+def _gathered(run: Run, *families: str) -> bool:
+    return all(facts_file(run.facts, family).exists() for family in families)
+
+
+def _read(run: Run, family: str, default: F) -> F:
+    try:
+        return read_facts(facts_file(run.facts, family), type(default))
+    except (OSError, ValueError):
+        return default
+
+
+def root_cause_data(results: RunResults) -> dict[str, Any] | None:
+    """Return the `root_cause` object of compliance.json."""
+    cause = results.root_cause
+    if cause is None:
+        return None
+    row = results.row(cause.requirement)
+    check = row.deciding_check
+    return {
+        "layer": cause.layer.value,
+        "requirement": cause.requirement,
+        "text": (check.cause if check else "") or row.reason,
+        "title": row.requirement.title,
+        "observed": row.reason,
+        "where": list(check.subjects) if check else [],
+        "remedy": check.remedy if check else "",
+        "explains": list(cause.explains),
+    }

@@ -1,0 +1,20 @@
+"""The error that commands print without a traceback."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from meshproof.storage.files import describe_write_error
+
+
+class ReportError(Exception):
+    """A run folder cannot be read, or a report cannot be written. The message says where, why and what to do."""
+
+
+@contextmanager
+def write_errors(target: Path) -> Iterator[None]:
+    """Convert an OSError to a ReportError."""
+    try:
+        yield
+    except OSError as error:
+        raise ReportError(describe_write_error(error, target)) from error

@@ -1,0 +1,90 @@
+"""The RTO, RPO and timeline of each outage."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from dataclasses import dataclass
+
+from meshproof.analysis.history.anomaly import AnomalyKind
+from meshproof.model.fleet import OutageMode
+from meshproof.model.formatting import format_list
+from meshproof.model.verdict import Outcome
+from meshproof.reporting.html.matrices import Cell
+from meshproof.reporting.loader import FinishedRun
+from meshproof.reporting.model import Compliance, OutageEntry
+
+DURABILITY = "DB-SURV-005"
+
+MAX_EMBEDDED_BYTES = 700_000
+"""For all timelines together. Further ones are only linked."""
+
+TITLES = {
+    OutageMode.PODS: "Database pods in {} killed and kept down",
+    OutageMode.ISOLATION: "{} partitioned from the other regions",
+    OutageMode.POWER: "Power loss in {}",
+    OutageMode.ONE_WAY: "Packets from {} to other regions dropped",
+    OutageMode.HANG: "Database processes in {} paused (SIGSTOP)",
+    OutageMode.CONTROL_PLANE: "Kubernetes control plane of {} stopped",
+    OutageMode.ROUTING: "Routing control plane of {} restarted",
+    OutageMode.POD_EACH: "One database pod killed in each of {}",
+    OutageMode.SHUTDOWN: "Graceful shutdown of a database pod in {}",
+}
+
+
+@dataclass(frozen=True)
+class OutageRow:
+    """One outage.
+
+    Attributes:
+        rto: the worst among the regions that must remain available; None if there are none.
+        timeline: a base64 SVG document; "" if it is missing or over the size limit.
+    """
+
+    entry: OutageEntry
+    title: str
+    rto: Cell | None
+    rpo: Cell
+    timeline: str
+
+
+def outage_rows(run: FinishedRun) -> list[OutageRow]:
+    """Return the outages: failures first, then by descending RTO."""
+
+    def rank(outage: OutageEntry) -> tuple[bool, float]:
+        cells = _rto(outage), _rpo(run.compliance, outage)
+        failed = outage.rejoined_s is None or any(cell and cell.status == "failed" for cell in cells)
+        return failed, max((each.rto_s for each in outage.service if each.budget_s is not None), default=0)
+
+    rows, size = [], 0
+    for outage in sorted(run.compliance.outages, key=rank, reverse=True):
+        timeline = _timeline(run, outage)
+        size += len(timeline)
+        title = TITLES[OutageMode(outage.mode)].format(format_list(outage.lost))
+        embedded = timeline if size <= MAX_EMBEDDED_BYTES else ""
+        rows.append(OutageRow(outage, title, _rto(outage), _rpo(run.compliance, outage), embedded))
+    return rows
+
+
+def _timeline(run: FinishedRun, outage: OutageEntry) -> str:
+    for path in ((run.folder / file).resolve() for file in outage.files):
+        if path.suffix == ".svg" and path.is_file() and path.is_relative_to(run.folder.resolve()):
+            return b64encode(path.read_bytes()).decode()
+    return ""
+
+
+def _rto(outage: OutageEntry) -> Cell | None:
+    if not (budgeted := [each for each in outage.service if each.budget_s is not None]):
+        return None if outage.service else Cell("unknown", "not measured")
+    worst = max(budgeted, key=lambda each: (not each.kept, each.rto_s))
+    text = f"{'' if worst.resumed else '≥ '}{worst.rto_s:.1f} s (budget {worst.budget_s:g} s)"
+    return Cell("ok" if worst.kept else "failed", text, f"{worst.work} in {worst.region}")
+
+
+def _rpo(compliance: Compliance, outage: OutageEntry) -> Cell:
+    """Claim RPO 0 only if the durability requirement is met and this outage is among its evidence."""
+    for row in (row for row in compliance.requirements if row.id == DURABILITY):
+        if f"{outage.name}: {AnomalyKind.LOST_WRITE.value}" in row.objects:
+            return Cell("failed", "writes lost")
+        if row.verdict is Outcome.MET and any(record.path in outage.files for record in row.evidence):
+            return Cell("ok", "0", "no acknowledged write lost")
+    return Cell("unknown", "not confirmed", f"see {DURABILITY}")

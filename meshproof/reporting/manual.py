@@ -1,0 +1,45 @@
+"""Render a requirement as Markdown, for the manual and for `meshproof explain`."""
+
+from __future__ import annotations
+
+from meshproof.model.catalogue import Requirement
+from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY
+
+
+def requirement_page(requirement: Requirement) -> str:
+    """Return the requirement's page. It has no links or tables, so it is also readable in a terminal."""
+    blocks = [f"# {requirement.id}", requirement.title, _summary(requirement)]
+    method = requirement.method
+    conditions = {"Met": method.met, "Violated": method.violated, "Inconclusive": method.inconclusive}
+    blocks += ["## Method", method.observation, _bullets(conditions), "## Remedy", requirement.remedy]
+    return "\n\n".join([*blocks, "## Diagnosis", _diagnosis(requirement)]) + "\n"
+
+
+def _summary(requirement: Requirement) -> str:
+    needs = requirement.needs
+    return _bullets(
+        {
+            "Area": requirement.area_name,
+            "Level": requirement.level.name,
+            "Severity": requirement.severity.value,
+            "CNI": ", ".join(requirement.cni),
+            "Cloud": requirement.cloud,
+            "Not applicable if": ", or ".join(reason for need, reason in ABSENT_BY_DESIGN.items() if need in needs),
+            "Needs": ", ".join(dict.fromkeys(step for need, step in ENABLED_BY.items() if need in needs)),
+            "Outage modes": ", ".join(requirement.outages),
+        }
+    )
+
+
+def _diagnosis(requirement: Requirement) -> str:
+    links = {
+        "Can be a symptom of": requirement.symptom_of,
+        "Can cause": (*requirement.causes, *requirement.explains),
+        "Verification depends on": requirement.depends_on,
+    }
+    names = {label: ", ".join(f"`{name}`" for name in dict.fromkeys(linked)) for label, linked in links.items()}
+    return _bullets({"Layer": requirement.layer.value, **names})
+
+
+def _bullets(items: dict[str, str]) -> str:
+    return "\n".join(f"- **{label}:** {text}" for label, text in items.items() if text)

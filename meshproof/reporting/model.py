@@ -1,0 +1,258 @@
+"""The content of compliance.json, from which every other report is rendered. `make schema` publishes its schema."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterable
+from datetime import date, datetime
+from pathlib import Path
+from typing import Annotated, Literal, Self
+
+from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, PlainSerializer, model_validator
+
+from meshproof.analysis.diagnosis.contradictions import Contradiction
+from meshproof.analysis.drift.model import Drift
+from meshproof.model.catalogue import Level, Method, Severity
+from meshproof.model.fleet import ClusterIdentity
+from meshproof.model.layer import Layer
+from meshproof.model.plan import GateScope
+from meshproof.model.verdict import Finding, Outcome
+from meshproof.storage.evidence import EvidenceRecord
+
+SCHEMA_FILE = Path(__file__).parents[2] / "docs/reference/compliance.schema.json"
+
+Timestamp = Annotated[AwareDatetime, PlainSerializer(lambda time: datetime.isoformat(time, timespec="seconds"))]
+Counts = Annotated[dict[str, int], Field(description="Requirements per verdict, including zeros.")]
+
+
+class _Model(BaseModel):
+    model_config = ConfigDict(frozen=True, defer_build=True)
+
+
+class OriginalRun(_Model):
+    """The run that gathered replayed facts. Both values are null if the recording has no manifest."""
+
+    run: str | None
+    start: Timestamp | None
+
+
+class RunInfo(_Model):
+    """Who ran which code, when and how."""
+
+    id: str
+    start: Timestamp
+    end: Timestamp
+    version: str = Field(description="The version of meshproof.")
+    commit: str | None = Field(description="The Git commit of a clone, with -dirty if it had local changes.")
+    exit: int = Field(ge=0, le=255, description="The exit code.")
+    instrument_retries: int = Field(description="Retried API requests and execs.")
+    probe_bytes: int = Field(default=0, description="Bytes of the transfers and the loss, latency and payload probes.")
+    replay_of: OriginalRun | None
+    command: str = Field(description="The command line, with credentials redacted.")
+    user: str = Field(description="USER@HOST of the runner.")
+    problem: str | None = Field(description="An error of the run itself, such as a failed setup or an interruption.")
+
+
+class GateInfo(_Model):
+    """The gate's decision and coverage."""
+
+    result: Literal["PASSED", "INCOMPLETE", "FAILED"]
+    level: Literal["must", "all"]
+    scope: GateScope
+    requested: tuple[str, ...] = Field(description="The values of --requirement, which replace the scope.")
+    verified: int
+    applicable: int
+    blocking: tuple[str, ...] = Field(description="The requirements that fail the gate.")
+
+
+class WaiverEntry(_Model):
+    """A waiver from the environment file, and its effect on this run."""
+
+    requirement: str
+    object: str
+    reason: str
+    owner: str
+    expiry: date
+    status: Literal["applied", "unused", "expired"]
+
+
+class EnvironmentInfo(_Model):
+    """What was verified. Values that the run did not observe are null or empty."""
+
+    name: str
+    provider: str | None = None
+    profile: str | None = None
+    database: str | None = Field(default=None, description="The engine, if the run had credentials for it.")
+    database_version: str | None = None
+    kubernetes: str | None = None
+    cni: str | None = None
+    cni_versions: dict[str, tuple[str, ...]] = Field(
+        default={}, description="Versions of the CNI's components, by region."
+    )
+    clusters: tuple[ClusterIdentity, ...] = ()
+    stand_ins: dict[str, str] = Field(default={}, description="The substitute for each component that a lab simulates.")
+
+
+class AreaTotals(_Model):
+    """The verdicts of one area, such as NET-ADDR."""
+
+    id: str
+    name: str
+    counts: Counts
+
+
+class CheckEntry(_Model):
+    """The result of one pytest test of a requirement."""
+
+    nodeid: str
+    verdict: Outcome
+    reason: str
+    phase: str
+    seconds: float
+    expected: str
+    examined: int = Field(description="The number of objects that the judge examined.")
+    findings: tuple[Finding, ...] = Field(description="The first violations and gaps; verdict.json has all of them.")
+    traceback: str = Field(description="Set if the check ended with an unexpected exception.")
+
+
+class RequirementEntry(_Model):
+    """The verdict of one requirement, with its values, method and evidence."""
+
+    id: str
+    title: str
+    area: str
+    severity: Severity
+    level: Level
+    in_scope: bool
+    verdict: Outcome
+    expected: str = Field(description="The required state, with the plan's values; the title if no judge ran.")
+    reason: str = Field(description="The measured state, or why there is none.")
+    method: Method | None
+    cause: str
+    remedy: str
+    confirm: str = Field(default="", description="A read-only command that shows the violating state, if there is one.")
+    repeat: str = Field(description="The command that verifies only this requirement; empty if no check ended.")
+    remarks: tuple[str, ...]
+    objects: tuple[str, ...] = Field(description="The subjects of all findings, as a waiver must name them.")
+    follows_from: tuple[str, ...] = Field(description="Violated requirements that can explain it, lowest layer first.")
+    tests: tuple[CheckEntry, ...]
+    evidence: tuple[EvidenceRecord, ...]
+
+
+class RootCauseEntry(_Model):
+    """The violation to fix first."""
+
+    layer: Layer
+    requirement: str
+    text: str = Field(description="The likely cause.")
+    title: str
+    observed: str
+    where: tuple[str, ...]
+    remedy: str
+    explains: tuple[str, ...]
+
+
+class ServiceImpact(_Model):
+    """The downtime of one region's reads or writes during an outage."""
+
+    region: str
+    work: str
+    rto_s: float
+    budget_s: float | None = Field(description="Null if the region need not remain available.")
+    resumed: bool = Field(description="Service resumed before the repair began.")
+    kept: bool = Field(description="The downtime is within the budget.")
+    errors: str = Field(description="Client errors, counted by category.")
+
+
+class SurvivalEntry(_Model):
+    """Whether a database survives the loss of a region, as predicted from its replica placement."""
+
+    database: str
+    region: str
+    survives: bool | None = Field(description="Null if unknown.")
+    why: str
+
+
+class NetworkImpact(_Model):
+    """A loss of paths, routes or DNS records between two regions, in seconds from the start of the outage."""
+
+    fact: str
+    region: str
+    remote: str
+    lost_s: float
+    back_s: float | None
+
+
+class OutageEntry(_Model):
+    """One injected outage."""
+
+    name: str
+    mode: str
+    lost: tuple[str, ...] = Field(description="The affected regions.")
+    primary: str | None
+    database: str
+    seconds: float
+    rejoined_s: float | None = Field(description="The time to full replication; null if it was not reached.")
+    service: tuple[ServiceImpact, ...]
+    network: tuple[NetworkImpact, ...]
+    files: tuple[str, ...] = Field(description="The timeline, the operation table and the network table.")
+    data_rto_s: dict[str, float] = Field(default={}, description="By table and canary, in the surviving regions.")
+    ranges_unavailable: int | None = Field(default=None, description="The maximum in the surviving regions.")
+
+
+class Compliance(_Model):
+    """The result of a meshproof run. Keys can be added without a change of schema_version."""
+
+    schema_version: Literal[1]
+    summary: str = Field(description="The gate result and the coverage, in one line.")
+    run: RunInfo
+    gate: GateInfo
+    waivers: tuple[WaiverEntry, ...]
+    environment: EnvironmentInfo
+    counts: Counts
+    areas: tuple[AreaTotals, ...]
+    requirements: tuple[RequirementEntry, ...]
+    root_cause: RootCauseEntry | None
+    contradictions: tuple[Contradiction, ...]
+    outages: tuple[OutageEntry, ...]
+    survival: tuple[SurvivalEntry, ...] = ()
+    drift: Drift | None = Field(default=None, description="The changes since the baseline; null if there is none.")
+
+    def requirement(self, identifier: str) -> RequirementEntry:
+        """Return the entry of a requirement. Raises KeyError if the id is unknown."""
+        return {row.id: row for row in self.requirements}[identifier]
+
+    def in_area(self, area: str) -> list[RequirementEntry]:
+        """Return the entries of an area ("NET-ADDR"), in catalogue order."""
+        return [row for row in self.requirements if row.area == area]
+
+    @model_validator(mode="after")
+    def _check_consistency(self) -> Self:
+        if self.counts != count_verdicts(row.verdict for row in self.requirements):
+            raise ValueError("counts do not match the verdicts of the requirements")
+        areas = {row.area for row in self.requirements}
+        totals = {area: count_verdicts(row.verdict for row in self.in_area(area)) for area in areas}
+        if {area.id: area.counts for area in self.areas} != totals:
+            raise ValueError("areas do not match the verdicts of the requirements")
+        violated = any(row.verdict is Outcome.VIOLATED and row.level is Level.MUST for row in self.requirements)
+        failed = self.gate.result == "FAILED"
+        if failed != bool(self.run.exit) or ((violated or self.gate.blocking) and not failed):
+            raise ValueError("run.exit, gate.result and the verdicts contradict each other")
+        return self
+
+
+def count_verdicts(verdicts: Iterable[Outcome]) -> dict[str, int]:
+    """Return the number of occurrences of each verdict, including zeros."""
+    counted = Counter(verdicts)
+    return {outcome.value: counted[outcome] for outcome in Outcome}
+
+
+def schema_text() -> str:
+    """Return the content of `SCHEMA_FILE`."""
+    schema = {"$schema": "https://json-schema.org/draft/2020-12/schema"} | Compliance.model_json_schema()
+    return json.dumps(schema, indent=2) + "\n"
+
+
+if __name__ == "__main__":
+    SCHEMA_FILE.write_text(schema_text())

@@ -1,0 +1,143 @@
+"""Report an outage as an SVG timeline, CSV tables and an entry in compliance.json."""
+
+from __future__ import annotations
+
+import csv
+import io
+from pathlib import Path
+from typing import Any
+
+from meshproof.analysis.formation.placement import survival_table
+from meshproof.analysis.survival.availability import measure_data
+from meshproof.analysis.survival.downtime import downtime_rows
+from meshproof.analysis.survival.network import find_interruptions, network_samples
+from meshproof.analysis.survival.outages import surviving_regions
+from meshproof.analysis.survival.user_data import unavailable_ranges
+from meshproof.model.facts import Database, Milestone, Outage
+from meshproof.model.plan import Plan
+from meshproof.reporting.loader import read_optional
+from meshproof.storage.facts import facts_file, read_outages
+from meshproof.storage.files import write_text
+from meshproof.storage.run_folder import Run
+
+REPORTS = "survival"
+"""The subdirectory of a run that holds the timelines and tables."""
+
+HEADER = (
+    *("number", "client", "region", "op_type", "key", "value"),
+    *("invoked_s", "completed_s", "result", "node", "code", "message"),
+)
+NETWORK_HEADER = ("at_s", "fact", "region", "remote", "state", "detail")
+SUFFIXES = ("svg", "csv", "network.csv")
+
+
+def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
+    """Write the timeline, operation table and network table unless they exist, and return their paths."""
+    folder.mkdir(exist_ok=True)
+    figure, table, network = files = _files(outage, folder)
+    if not network.exists():
+        from meshproof.reporting.figures.outage_timeline import draw_timeline
+
+        write_text(figure, draw_timeline(plan, outage))
+        write_text(table, history_as_csv(outage))
+        write_text(network, network_as_csv(outage))
+    return files
+
+
+def _files(outage: Outage, folder: Path) -> list[Path]:
+    return [folder / f"{outage.name}.{suffix}" for suffix in SUFFIXES]
+
+
+def history_as_csv(outage: Outage) -> str:
+    """Return the history as CSV, in order of invocation. Times are seconds since fault injection."""
+    text = io.StringIO()
+    writer = csv.writer(text, lineterminator="\n")
+    writer.writerow(HEADER)
+    origin = outage.at(Milestone.INJECTING) or outage.origin
+    for operation in (*outage.operations, *outage.finals, *outage.rereads, *outage.canaries):
+        values = " ".join(map(str, operation.value or operation.output))
+        times = f"{operation.invoked - origin:.3f}", f"{operation.completed - origin:.3f}"
+        writer.writerow(
+            (
+                *(operation.number, operation.client, operation.region, operation.op_type.value, operation.key, values),
+                *(*times, operation.result.value, operation.node, operation.code, operation.message),
+            )
+        )
+    return text.getvalue()
+
+
+def network_as_csv(outage: Outage) -> str:
+    """Return the TCP, route and DNS samples as CSV. Times are seconds since fault injection."""
+    text = io.StringIO()
+    writer = csv.writer(text, lineterminator="\n")
+    writer.writerow(NETWORK_HEADER)
+    origin = outage.at(Milestone.INJECTING) or outage.origin
+    for sample in sorted(network_samples(outage), key=lambda sample: sample.at):
+        writer.writerow(
+            (
+                f"{sample.at - origin:.3f}",
+                sample.fact.value,
+                sample.region,
+                sample.remote,
+                sample.state.value,
+                sample.detail,
+            )
+        )
+    return text.getvalue()
+
+
+def outages_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
+    """Return the `outages` list of compliance.json, in execution order."""
+    return [_outage_data(plan, outage, run.folder) for outage in read_outages(run.facts)]
+
+
+def survival_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
+    """Return the `survival` list of compliance.json: a cell for each database and region."""
+    database = read_optional(facts_file(run.facts, "database"), Database)
+    table = survival_table(plan, database) if database else ()
+    return [{"database": x.database, "region": x.region, "survives": x.survives, "why": x.why} for x in table]
+
+
+def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
+    rows, survivors = downtime_rows(plan, outage), surviving_regions(plan, outage)
+    parts = measure_data(outage, outage.operations + outage.canaries, survivors)
+    worst = {x.data: _rounded(x.downtime) for x in sorted(parts, key=lambda x: x.downtime)}
+    totals = unavailable_ranges(outage.ranges, survivors, outage.origin, outage.origin + outage.seconds)
+    return {
+        "name": outage.name,
+        "mode": outage.mode.value,
+        "lost": list(outage.regions),
+        "primary": outage.primary or None,
+        "database": f"{outage.engine} {outage.version}".strip(),
+        "seconds": outage.seconds,
+        "rejoined_s": next((_rounded(row.rejoin_time) for row in rows), None),
+        "service": [
+            {
+                "region": row.region,
+                "work": row.work.value,
+                "rto_s": _rounded(row.downtime),
+                "budget_s": row.budget,
+                "resumed": row.resumed,
+                "kept": row.within_budget,
+                "errors": row.errors,
+            }
+            for row in rows
+        ],
+        "network": [
+            {
+                "fact": interruption.fact.value,
+                "region": interruption.region,
+                "remote": interruption.remote,
+                "lost_s": _rounded(interruption.since),
+                "back_s": _rounded(interruption.until),
+            }
+            for interruption in find_interruptions(outage)
+        ],
+        "files": [str(path.relative_to(folder)) for path in _files(outage, folder / REPORTS) if path.exists()],
+        "data_rto_s": dict(sorted(worst.items())),
+        "ranges_unavailable": max((total for _, total in totals), default=None),
+    }
+
+
+def _rounded(seconds: float | None) -> float | None:
+    return None if seconds is None else round(seconds, 3)

@@ -1,0 +1,207 @@
+"""Stop or restart CoreDNS and recreate database pods through the Kubernetes API, while probing DNS resolution."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager
+from datetime import timedelta
+from ipaddress import IPv4Address
+from typing import TYPE_CHECKING
+
+from meshproof.analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response
+from meshproof.analysis.dns.zones import shared_zone
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.facts import DnsResponse, QueryPurpose
+from meshproof.probes.runtime.polling import poll
+from meshproof.provision.outages.replicas import deployment_scaled_to_zero
+
+if TYPE_CHECKING:
+    from meshproof.kube.cluster import Cluster, KubeObject
+    from meshproof.model.plan import RegionPlan
+    from meshproof.probes.runtime.mesh import Mesh
+    from meshproof.probes.runtime.probe_pods import ProbePod
+    from meshproof.scenarios.pod_churn import Condition
+
+RECREATE_TIMEOUT = timedelta(seconds=120)
+RESOLVER_TIMEOUT = timedelta(seconds=5)
+"""The time for which a resolver retries a query."""
+
+QUERY_TIMEOUT_S = 2.0
+_POD_PATH = "/api/v1/namespaces/{namespace}/pods/{name}"
+
+
+class DnsOutage:
+    """Disruptions of cluster DNS, and the conditions that observe their effect."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+
+    def stopped(self, region: str) -> AbstractContextManager[None]:
+        """Return a context that scales CoreDNS to zero, then restores it and waits for readiness.
+
+        Raises:
+            OutageError: scaling was rejected or timed out.
+        """
+        dns = self._mesh.fleet.plan.dns
+        return deployment_scaled_to_zero(self._mesh.fleet, region, dns.namespace, dns.deployment)
+
+    def unaffected_servers(self, region: str) -> list[str]:
+        """Return NAMESPACE/NAME of the DNS pods that `stopped` would leave running."""
+        dns = self._mesh.fleet.plan.dns
+        names = ("{namespace}/{name}".format(**pod["metadata"]) for pod in self._servers(region))
+        return [name for name in names if not name.startswith(f"{dns.namespace}/{dns.deployment}-")]
+
+    def _servers(self, region: str) -> tuple[KubeObject, ...]:
+        from meshproof.probes.observers.dns.discovery import find_cluster_dns
+
+        return find_cluster_dns(self._mesh.cluster(region), self._mesh.fleet.plan.region(region).dns_address).pods
+
+    def settle(self, observers: Sequence[ProbePod], condition: Condition, within: timedelta) -> None:
+        """Wait up to `within` for the condition to hold at all observers, so that later checks find DNS recovered."""
+
+        def holds_everywhere() -> bool:
+            results = self._mesh.each(observers, lambda observer: observer.region, condition)
+            return all(isinstance(result, tuple) and result[0] for _, result in results)
+
+        poll(holds_everywhere, until=bool, within=within)
+
+    def restart(self, region: str, *, only_one: bool = False) -> Condition:
+        """Force-delete one or all CoreDNS pods, and return a condition: the original number is ready again."""
+        cluster = self._mesh.cluster(region)
+        before = self._servers(region)
+        deleted = before[:1] if only_one else before
+        for pod in deleted:
+            cluster.delete(_POD_PATH.format(**pod["metadata"]), grace_seconds=0)
+        old = {pod["metadata"]["uid"] for pod in deleted}
+
+        def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
+            serving = [pod for pod in self._servers(region) if _ready(pod) and pod["metadata"]["uid"] not in old]
+            return len(serving) >= len(before), f"{len(serving)} of {len(before)} DNS servers are ready"
+
+        return condition
+
+    def recreate_member(self, region: str) -> tuple[str, IPv4Address, IPv4Address]:
+        """Delete a region's last database pod and wait until its replacement has an IP address.
+
+        Returns:
+            (FQDN, old address, new address).
+
+        Raises:
+            ProbeError: the pod does not exist, an API request failed, or the replacement timed out.
+        """
+        from meshproof.kube.errors import DeadlineExceeded, PodGone
+        from meshproof.probes.runtime.deploy import ipv4_of
+
+        before = self._members(region)
+        name, old = self._last_record(region, before)
+        if old is None:
+            raise PodGone(f"{region}: no pod with an address has the name {name}")
+        self._mesh.cluster(region).delete(_POD_PATH.format(**before[-1]["metadata"]), grace_seconds=1)
+        known = {pod["metadata"]["uid"] for pod in before}
+
+        def replacements() -> list[KubeObject]:  # an operator may choose a new name
+            return [pod for pod in self._members(region) if pod["metadata"]["uid"] not in known and ipv4_of(pod)]
+
+        name, new = self._last_record(region, poll(replacements, until=bool, within=RECREATE_TIMEOUT))
+        if new is None:
+            raise DeadlineExceeded(f"{region}: no new database pod after {RECREATE_TIMEOUT.total_seconds():g} s")
+        return name, old, new
+
+    def member(self, region: str) -> tuple[str, IPv4Address | None]:
+        """Return the FQDN and current address of the pod that `recreate_member` deletes.
+
+        The address is None if a planned pod is missing, because deleting a second one could cost the quorum.
+        """
+        pods = self._members(region)
+        return self._last_record(
+            region, pods if len(pods) >= database_of(self._mesh.fleet.plan).replicas_in(region) else ()
+        )
+
+    def _last_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
+        from meshproof.probes.runtime.deploy import ipv4_of
+
+        name, address = (pods[-1]["metadata"]["name"], ipv4_of(pods[-1])) if pods else ("*", None)
+        return database_of(self._mesh.fleet.plan).pod_fqdn(region, name), address
+
+    def _members(self, region: str) -> list[KubeObject]:
+        from meshproof.kube.database import is_member
+
+        database = database_of(self._mesh.fleet.plan)
+        pods = self._mesh.cluster(region).items(
+            "/api/v1/pods", fieldSelector=f"metadata.namespace={database.namespace(region)}"
+        )
+        return sorted(
+            (pod for pod in pods if is_member(pod, database, region)), key=lambda pod: pod["metadata"]["name"]
+        )
+
+    def resolves_to(
+        self, name: str, addresses: Collection[IPv4Address], timeout: timedelta = timedelta(0)
+    ) -> Condition:
+        """Return a condition: `name` resolves to exactly `addresses`, with retries until `timeout`."""
+
+        def is_expected(response: DnsResponse) -> bool:
+            return set(response.addresses) == set(addresses)
+
+        return self._query_condition(lambda _client: [name], is_expected, timeout=timeout)
+
+    def forwards_to(self, *regions: str) -> Condition:
+        """Return a condition: queries for these regions' zones get a definitive response.
+
+        Random names bypass caches. Queries are retried because one in flight to a terminating server is always lost.
+        """
+        plan = self._mesh.fleet.plan
+
+        def names(_client: RegionPlan) -> list[str]:
+            return [f"nonexistent-{secrets.token_hex(4)}.{shared_zone(plan, region)}" for region in regions]
+
+        return self._query_condition(
+            names, lambda response: response.code in DEFINITIVE_RCODES, timeout=RESOLVER_TIMEOUT
+        )
+
+    def resolves_within_budget(self) -> Condition:
+        """Return a condition: a local name and `dns.external_name` resolve within `budgets.dns_answer`."""
+        budget = self._mesh.fleet.plan.budgets.dns_answer.total_seconds()
+        return self._query_condition(
+            lambda client: list(filter(None, (client.api_service_name, self._mesh.fleet.plan.external_name))),
+            lambda response: bool(response.addresses) and response.seconds <= budget,
+        )
+
+    def _query_condition(
+        self,
+        names: Callable[[RegionPlan], list[str]],
+        is_expected: Callable[[DnsResponse], bool],
+        *,
+        timeout: timedelta = timedelta(0),
+    ) -> Condition:
+        from meshproof.probes.observers.dns.resolution import DnsQuery, send_queries
+        from meshproof.probes.observers.dns.service import DNS_PORT
+
+        plan = self._mesh.fleet.plan
+
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            client = plan.region(observer.region)
+
+            def resolve() -> list[DnsResponse]:
+                queries = [
+                    DnsQuery(client.resolver, DNS_PORT, observer.region, False, QueryPurpose.LOCAL, name, "")
+                    for name in names(client)
+                ]
+                return send_queries(cluster, observer, queries, timeout=QUERY_TIMEOUT_S)
+
+            responses = poll(resolve, until=lambda batch: all(map(is_expected, batch)), within=timeout)
+            failed = [response for response in responses if not is_expected(response)]
+            return (
+                not failed,
+                f"{failed[0].name}: {describe_dns_response(failed[0])} after {failed[0].seconds:.1f} s"
+                if failed
+                else "",
+            )
+
+        return condition
+
+
+def _ready(pod: KubeObject) -> bool:
+    from meshproof.probes.runtime.deploy import is_ready
+
+    return is_ready(pod) and not pod["metadata"].get("deletionTimestamp")

@@ -1,0 +1,69 @@
+"""Create a global (Cilium) or federated (Calico) Service and observe changes to its backends."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from meshproof.model.formatting import pluralize
+
+if TYPE_CHECKING:
+    from meshproof.kube.cluster import Cluster
+    from meshproof.probes.runtime.mesh import Mesh
+    from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+    from meshproof.scenarios.pod_churn import Condition, PodChurn
+
+
+class GlobalServiceScenario:
+    """A Service with the same name in every cluster, backed by probe pods."""
+
+    def __init__(self, mesh: Mesh, probe_set: ProbeSet, churn: PodChurn) -> None:
+        from meshproof.probes.observers import GLOBAL_SERVICE_KINDS
+        from meshproof.probes.observers.control_plane.global_service import GlobalTestService
+
+        self._mesh = mesh
+        self._probe_set = probe_set
+        self._churn = churn
+        self._service = GlobalTestService(GLOBAL_SERVICE_KINDS[mesh.fleet.plan.cni])
+
+    def create(self, region: str) -> bool:
+        """Create the Service, backed by churn pods in `region` and by the run's probe pods elsewhere.
+
+        Return whether this succeeded in every cluster. Failures are recorded as gaps.
+        """
+        from meshproof.probes.observers.control_plane.global_service import create_global_service
+
+        run_labels = {region: self._churn.run}
+        self._service = create_global_service(self._mesh, self._probe_set, self._service.kind, run_labels)
+        for gap in self._service.gaps:
+            self._churn.record_gap(gap.region, gap.subject, gap.error)
+        return not self._service.gaps
+
+    def has_backend(self, pod: ProbePod) -> Condition:
+        """Return a condition: the observer's node lists `pod` as a backend."""
+
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            backends = self._service.backends(cluster, observer)
+            return pod.address in backends, f"{pluralize(len(backends), 'backend')} listed"
+
+        return condition
+
+    def loses_connections(self, pod: ProbePod) -> Condition:
+        """Return a condition: a connection fails in a batch large enough to hit `pod` if it is still a backend."""
+        from meshproof.probes.observers.control_plane.global_service import connection_errors
+        from meshproof.probes.runtime.agent_client import run_operation
+
+        backends = (*self._churn.probe_pods(on_host=False, outside=pod.region), pod)
+
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            operation = {"op": "probe", "batches": [self._service.connections(observer, backends)]}
+            (batch,) = run_operation(cluster, observer, operation)["batches"]
+            lost = connection_errors(batch)
+            return bool(lost), f"{len(lost)} of {batch['count']}: {lost[0]}" if lost else ""
+
+        return condition
+
+    def close(self) -> None:
+        """Delete the Service from every cluster."""
+        from meshproof.probes.observers.control_plane.global_service import delete_global_service
+
+        delete_global_service(self._mesh, self._service)

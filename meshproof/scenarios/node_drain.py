@@ -1,0 +1,62 @@
+"""Simulate a node drain that affects only probe pods: cordon the node and schedule replacements."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from meshproof.provision.outages.cordon import node_cordoned
+
+if TYPE_CHECKING:
+    from meshproof.probes.runtime.mesh import Mesh
+    from meshproof.probes.runtime.probe_pods import ProbePod
+    from meshproof.scenarios.pod_churn import PodChurn
+
+BUILTIN_TAINT_PREFIX = "node.kubernetes.io/"
+"""The prefix of the taints that Kubernetes manages, including the taint of a cordoned node."""
+
+
+class NodeDrain:
+    """Cordons nodes and schedules probe pods."""
+
+    def __init__(self, mesh: Mesh, churn: PodChurn) -> None:
+        self._mesh = mesh
+        self._churn = churn
+
+    def is_allowed(self, pod: ProbePod) -> bool:
+        """Return whether RBAC permits draining the pod's node. Missing permissions are recorded as gaps."""
+        from meshproof.probes.runtime.permissions import drain_rules
+        from meshproof.probes.runtime.preflight import denied_permissions
+
+        missing = denied_permissions(self._mesh.cluster(pod.region), drain_rules(pod.namespace, pod.node))
+        for rule in missing:
+            reason = f"no permission to {rule}, needed {rule.purpose}; see `meshproof rbac --disruption`"
+            self._churn.record_gap(pod.region, f"{pod.node}, drained", reason)
+        return not missing
+
+    def cordoned(self, region: str, node: str) -> AbstractContextManager[None]:
+        """Return a context in which the node is unschedulable. Raises OutageError."""
+        return node_cordoned(self._mesh.fleet, region, node)
+
+    def schedule(self, region: str, node: str | None = None) -> ProbePod:
+        """Start a probe pod through the scheduler, with an affinity for `node` if given.
+
+        Raises:
+            ProbeError: the pod did not become ready.
+        """
+        from meshproof.probes.runtime.deploy import pod_path
+
+        cluster = self._mesh.cluster(region)
+        taints = {taint["key"] for item in cluster.items("/api/v1/nodes") for taint in item["spec"].get("taints") or ()}
+        # By default a probe pod tolerates every taint, so it would ignore the cordon.
+        tolerations = [
+            {"key": key, "operator": "Exists"} for key in sorted(taints) if not key.startswith(BUILTIN_TAINT_PREFIX)
+        ]
+        pod = self._churn.start(region, "", tolerations=tolerations, affinity=_node_affinity(node) if node else {})
+        return replace(pod, node=cluster.get(pod_path(pod))["spec"]["nodeName"])
+
+
+def _node_affinity(node: str) -> dict[str, Any]:
+    term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}
+    return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}

@@ -1,0 +1,427 @@
+"""Create and delete probe pods, and measure how quickly other nodes converge on each change."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import timedelta
+from ipaddress import IPv4Address, IPv4Network
+from itertools import count
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
+
+from meshproof.analysis.routing.convergence import (
+    ConvergenceHistory,
+    ExpectedChange,
+    Sample,
+    TimelineEntry,
+    build_timeline,
+)
+from meshproof.kube.labels import churn_prefix
+from meshproof.model.facts import Addressing, Gap
+from meshproof.model.formatting import format_list
+from meshproof.model.layer import Layer
+from meshproof.model.plan import BgpTopology, Cni
+from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+
+if TYPE_CHECKING:
+    from meshproof.kube.cluster import Cluster
+    from meshproof.probes.runtime.mesh import Mesh
+    from meshproof.storage.evidence import Evidence
+
+    Condition: TypeAlias = Callable[[Cluster, ProbePod], tuple[bool, str]]
+    """Evaluated at an observer pod; returns (holds, detail) or raises ProbeError."""
+
+    Invariant: TypeAlias = tuple[str, Sequence[ProbePod], Condition]
+    """(subject, observers, condition) for a condition that must hold continuously."""
+
+OVERRUN = timedelta(seconds=2)
+"""Polling continues this long past the budget, so that a verdict can report the overrun."""
+
+CONTROL_TIMEOUT = timedelta(seconds=5)
+"""The timeout of the positive control. An earlier check may have restarted a component."""
+
+DELETE_TIMEOUT = timedelta(seconds=30)
+
+STABLE_SAMPLES = 2
+"""The consecutive matching samples after which an observer has converged."""
+
+PROBE_TIMEOUT_S = 1.0
+IP_ADDRS_ANNOTATION = "cni.projectcalico.org/ipAddrs"
+"""Calico's pod annotation for requesting a specific IP address."""
+
+T = TypeVar("T")
+
+
+class PodChurn:
+    """Creates and deletes temporary probe pods, and records samples from the run's long-lived probe pods.
+
+    Attributes:
+        run: the run label of the temporary pods. It is distinct so that they can be deleted separately.
+    """
+
+    def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
+        self._mesh = mesh
+        self._probe_set = probe_set
+        # The suffix separates checks that run concurrently in different workers.
+        self.run = churn_prefix(probe_set.run) + secrets.token_hex(3)
+        self._numbers = count(1)
+        self._created = False
+        self._changes: list[ExpectedChange] = []
+        self._samples: list[Sample] = []
+        self._gaps: list[Gap] = []
+        self._remarks: list[str] = []
+
+    @property
+    def history(self) -> ConvergenceHistory:
+        """The changes and samples so far. A change ends when the next change of its subject starts."""
+        changes = []
+        for index, change in enumerate(self._changes):
+            later = [other.at for other in self._changes[index + 1 :] if other.subject == change.subject]
+            changes.append(replace(change, until=min(later, default=time.monotonic())))
+        return ConvergenceHistory(tuple(changes), tuple(self._samples), tuple(self._gaps), tuple(self._remarks))
+
+    def save_evidence(self, evidence: Evidence) -> None:
+        """Save the history as JSON and as a Markdown timeline."""
+        evidence.json("history.json", self.history)
+        evidence.text("timeline.md", format_timeline(build_timeline(self.history)))
+
+    def probe_pods(
+        self, *, on_host: bool, inside: str | None = None, outside: str | None = None
+    ) -> tuple[ProbePod, ...]:
+        """Return the long-lived probe pods in region `inside`, or in every region except `outside`."""
+        pods = self._probe_set.on_hosts() if on_host else self._probe_set.on_pods()
+        return tuple(pod for pod in pods if pod.region != outside and inside in (None, pod.region))
+
+    def remote_observers(self, *, outside: str) -> tuple[ProbePod, ...]:
+        """Return one probe pod per other region. Other checks verify that a region's nodes agree."""
+        pods = {pod.region: pod for pod in self.probe_pods(on_host=False, outside=outside)}
+        return tuple(pods.values())
+
+    def start(self, region: str, node: str, address: IPv4Address | None = None, **spec: object) -> ProbePod:
+        """Create a probe pod and wait until it is ready.
+
+        Args:
+            region: the target cluster.
+            node: the node name; "" leaves the choice to the scheduler.
+            address: the IP address to request (Calico only).
+            spec: overrides for the pod spec.
+
+        Raises:
+            ProbeError: the pod did not become ready.
+        """
+        from meshproof.kube.pods import explained_refusal
+        from meshproof.probes.runtime import deploy
+
+        self._created = True
+        name = deploy.pod_name(self.run, node, f"c{next(self._numbers)}")
+        pod = ProbePod(region, node, self._probe_set.namespace, name, on_host=False)
+        manifest = deploy.pod_manifest(self._mesh.fleet, pod, self.run, self._probe_set.expires)
+        if address is not None:
+            manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
+        manifest["spec"] |= spec
+        with explained_refusal(manifest):
+            self._mesh.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
+        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
+        return deploy.wait_ready(self._mesh, probe_set).pods[0]
+
+    def stop(self, pod: ProbePod, *, evicted: bool = False) -> None:
+        """Delete or evict a pod and wait until the API no longer lists it.
+
+        Raises:
+            ProbeError: an API request failed or the deletion timed out.
+        """
+        from meshproof.kube.errors import DeadlineExceeded
+        from meshproof.probes.runtime.deploy import RUN
+
+        cluster = self._mesh.cluster(pod.region)
+        path = f"/api/v1/namespaces/{pod.namespace}/pods"
+        if evicted:
+            metadata = {"name": pod.name, "namespace": pod.namespace}
+            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata}
+            cluster.create(f"{path}/{pod.name}/eviction", eviction)
+        else:
+            cluster.delete(f"{path}/{pod.name}", grace_seconds=1)
+        selector = f"{RUN}={self.run}"
+        exists = poll(
+            lambda: any(item["metadata"]["name"] == pod.name for item in cluster.items(path, labelSelector=selector)),
+            until=lambda listed: not listed,
+            within=DELETE_TIMEOUT,
+        )
+        if exists:
+            timeout = f"{DELETE_TIMEOUT.total_seconds():g} s"
+            raise DeadlineExceeded(f"{pod.identity} still exists {timeout} after it was deleted")
+
+    def record_gap(self, region: str, subject: str, reason: str) -> None:
+        """Record a step or observation that failed."""
+        self._gaps.append(Gap(region, subject, reason))
+
+    def remark(self, text: str) -> None:
+        """Add a warning to the verdict."""
+        self._remarks.append(text)
+
+    def await_convergence(
+        self,
+        subject: str,
+        observers: Sequence[ProbePod],
+        condition: Condition,
+        *,
+        appears: bool,
+        budget: timedelta,
+        cause: str | None = None,
+        layer: Layer | None = None,
+        since: float | None = None,
+    ) -> bool:
+        """Record a change, poll until all observers converge or time out, and return whether all converged.
+
+        Args:
+            subject: the object that was added or removed.
+            observers: the probe pods at which the condition is evaluated.
+            condition: tests whether the subject is present.
+            appears: true for an addition, false for a removal.
+            budget: the allowed convergence time.
+            cause: the likely cause if the budget is exceeded.
+            layer: the layer of that cause, if it differs from the requirement's.
+            since: the time of the change (s, monotonic); now by default.
+        """
+        names = tuple(observer.identity for observer in observers)
+        at = time.monotonic() if since is None else since
+        self._changes.append(ExpectedChange(subject, at, appears, float("inf"), names, budget, cause, layer))
+        streaks = dict.fromkeys(observers, 0)
+
+        def all_converged() -> bool:
+            waiting = [observer for observer in observers if streaks[observer] < STABLE_SAMPLES]
+            for observer, sample in self._sample_all([(subject, observer, condition) for observer in waiting]):
+                if sample.present is not None:
+                    streaks[observer] = streaks[observer] + 1 if sample.present is appears else 0
+            return all(streak >= STABLE_SAMPLES for streak in streaks.values())
+
+        return poll(all_converged, until=bool, within=budget + OVERRUN)
+
+    def watch(self, invariants: Sequence[Invariant], *, duration: timedelta, cause: str | None = None) -> None:
+        """Sample invariants for `duration`. `cause` is reported as the likely cause if one is violated."""
+        checks = self._register_invariants(invariants, cause)
+        poll(lambda: self._sample_all(checks), until=lambda _: False, within=duration)
+
+    @contextmanager
+    def watching(self, invariants: Sequence[Invariant], *, cause: str | None = None) -> Iterator[None]:
+        """Sample invariants in a background thread until the context exits."""
+        checks, stopped = self._register_invariants(invariants, cause), threading.Event()
+        with ThreadPoolExecutor(max_workers=1, thread_name_prefix="watching") as executor:
+            future = executor.submit(
+                lambda: poll(lambda: self._sample_all(checks), until=lambda _: stopped.is_set(), within=timedelta.max)
+            )
+            try:
+                yield
+            finally:
+                stopped.set()
+        future.result()
+
+    def _register_invariants(
+        self, invariants: Sequence[Invariant], cause: str | None
+    ) -> list[tuple[str, ProbePod, Condition]]:
+        """Record each invariant as a change with a zero budget; return (subject, observer, condition) tuples."""
+        at = time.monotonic()
+        for subject, observers, _ in invariants:
+            names = tuple(observer.identity for observer in observers)
+            self._changes.append(ExpectedChange(subject, at, True, float("inf"), names, timedelta(0), cause))
+        return [
+            (subject, observer, condition) for subject, observers, condition in invariants for observer in observers
+        ]
+
+    def _sample_all(self, checks: Sequence[tuple[str, ProbePod, Condition]]) -> list[tuple[ProbePod, Sample]]:
+        """Evaluate all conditions concurrently and record the samples."""
+
+        def take_sample(cluster: Cluster, item: tuple[str, ProbePod, Condition]) -> Sample:
+            subject, observer, condition = item
+            started = time.monotonic()
+            present, detail = condition(cluster, observer)
+            return Sample(observer.identity, subject, started, time.monotonic(), present, detail)
+
+        results = []
+        for (subject, observer, _), sample in self._mesh.each(checks, lambda item: item[1].region, take_sample):
+            if not isinstance(sample, Sample):
+                now = time.monotonic()
+                sample = Sample(observer.identity, subject, now, now, None, str(sample))
+            self._samples.append(sample)
+            results.append((observer, sample))
+        return results
+
+    def check_baseline(
+        self,
+        region: str,
+        observers: Sequence[ProbePod],
+        condition: Condition,
+        *,
+        what: str,
+        within: timedelta | None = None,
+    ) -> bool:
+        """Run the positive control: return whether the condition holds at every observer before any change.
+
+        A failure is recorded as a gap in `region`, with `what` as its subject. For an object that was just created,
+        pass the convergence budget as `within`; the default is CONTROL_TIMEOUT.
+        """
+
+        def first_failure() -> str:
+            for observer, result in self._mesh.each(observers, lambda observer: observer.region, condition):
+                present, detail = result if isinstance(result, tuple) else (False, str(result))
+                if not present:
+                    return f"control failed at {observer.identity} before any change: {detail}"
+            return ""
+
+        failure = poll(first_failure, until=lambda failure: not failure, within=within or CONTROL_TIMEOUT)
+        if failure:
+            self.record_gap(region, what, failure)
+        return not failure
+
+    def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition) -> bool:
+        """Return whether the condition holds at any observer, without recording samples."""
+        results = self._mesh.each(observers, lambda observer: observer.region, condition)
+        return any(isinstance(result, tuple) and result[0] for _, result in results)
+
+    def addressing(self) -> Addressing:
+        """Read the current IP pools and IPAM blocks."""
+        from meshproof.probes.observers import observe
+
+        addressing: Addressing = observe("addressing", self._mesh, self._probe_set)
+        return addressing
+
+    def wait_for_block(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
+        """Wait until an IPAM block gains or loses its node affinity; return False on timeout."""
+        return (
+            poll(
+                lambda: any(block.cidr == cidr and block.node for block in self.addressing().blocks),
+                until=lambda found: found is owned,
+                within=within,
+            )
+            is owned
+        )
+
+    def restart_routing_agent(self, region: str, node: str, within: timedelta) -> None:
+        """Delete the node's calico-node or Cilium agent pod and wait for its replacement.
+
+        Raises:
+            ProbeError: the node has no agent, an API request failed, or the replacement timed out.
+        """
+        from meshproof.kube.errors import DeadlineExceeded, PodGone
+        from meshproof.probes.observers.cilium.api import cilium_pods
+        from meshproof.probes.runtime.calico_api import calico_node_pods
+
+        cluster, list_agents = self._mesh.cluster(region), self._for_cni(calico_node_pods, cilium_pods)
+
+        def agents() -> dict[str, str]:
+            pods = (pod["metadata"] for pod in list_agents(cluster) if pod["spec"]["nodeName"] == node)
+            return {meta["uid"]: f"/api/v1/namespaces/{meta['namespace']}/pods/{meta['name']}" for meta in pods}
+
+        before = agents()
+        if not before:
+            raise PodGone(f"{region}: no routing agent runs on node {node}")
+        for path in before.values():
+            cluster.delete(path, grace_seconds=1)
+        if not poll(agents, until=lambda now: bool(now.keys() - before.keys()), within=within).keys() - before.keys():
+            raise DeadlineExceeded(f"{region}: no new routing agent runs on {node} after {within.total_seconds():g} s")
+
+    @staticmethod
+    def reachable(target: ProbePod) -> Condition:
+        """Return a condition: `target` responds to both ICMP and TCP, and identifies itself over TCP."""
+
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            outcomes = _probe(cluster, observer, target)
+            return all(outcome == "open" for outcome, _ in outcomes.values()), _format_outcomes(outcomes)
+
+        return condition
+
+    @staticmethod
+    def still_reachable(target: ProbePod) -> Condition:
+        """Return a condition: `target` responds to ICMP, or identifies itself over TCP."""
+
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            outcomes = _probe(cluster, observer, target)
+            return any(outcome == "open" for outcome, _ in outcomes.values()), _format_outcomes(outcomes)
+
+        return condition
+
+    def has_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
+        """Return a condition: the FIB or tunnel map of the observer's node has an exact match for every prefix."""
+        from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
+        from meshproof.probes.observers.routing.kernel import routed_prefixes
+
+        forwarded = self._for_cni(routed_prefixes, tunnelled_prefixes)
+        plan = self._mesh.fleet.plan
+
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            if plan.vpc_routes_pods:  # nodes need no route per block
+                routes = routed_prefixes(cluster, observer, plan)
+                missing = {prefix for prefix in prefixes if not any(map(prefix.subnet_of, routes))}
+            else:
+                missing = set(prefixes) - forwarded(cluster, observer, plan)
+            return not missing, f"no route to {format_list(sorted(missing))}" if missing else ""
+
+        return condition
+
+    def peers_synchronized(self) -> Condition:
+        """Return a condition: the routing agent on the observer's node has synchronized with all its peers.
+
+        The FIB cannot show this, because it retains stale routes during a graceful restart.
+        """
+        from meshproof.probes.observers.calico.routing import unsynchronized_peers
+        from meshproof.probes.observers.cilium.federation import unsynced_clusters
+
+        if self._mesh.fleet.plan.bgp is BgpTopology.NONE:
+            return lambda _cluster, _observer: (True, "")
+        lost = self._for_cni(unsynchronized_peers, unsynced_clusters)
+
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            missing = lost(cluster, observer)
+            return not missing, f"down or not synchronized: {format_list(sorted(missing))}" if missing else ""
+
+        return condition
+
+    def _for_cni(self, calico: T, cilium: T) -> T:
+        return {Cni.CALICO_BGP: calico, Cni.CILIUM_CLUSTERMESH: cilium}[self._mesh.fleet.plan.cni]
+
+    def close(self) -> None:
+        """Delete all temporary pods."""
+        from meshproof.probes.runtime import deploy
+
+        if self._created:
+            deploy.remove(self._mesh, replace(self._probe_set, run=self.run, created_namespaces=()))
+
+
+def format_timeline(lines: Sequence[TimelineEntry]) -> str:
+    """Format a convergence timeline as a Markdown table."""
+    rows = ["| s | change | observer | after (s) | budget (s) | |", "| --- | --- | --- | --- | --- | --- |"]
+    for line in lines:
+        late = line.budget is not None and (line.after is None or line.after > line.budget)
+        after = "never" if line.after is None else f"{line.after:g}"
+        budget = "-" if line.budget is None else f"{line.budget:g}"
+        remark = f"LATE; {line.remark}" if late else line.remark
+        rows.append(f"| {line.at:g} | {line.event} | {line.observer} | {after} | {budget} | {remark} |")
+    return "\n".join(rows) + "\n"
+
+
+def _probe(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, tuple[str, str]]:
+    """Return {"ping" | "TCP": (outcome, detail)}. Raises ProbeError if the observer's control probe fails."""
+    from meshproof.probes.runtime.agent_client import column, run_operation
+
+    address, port, identity = target.control
+    batches = [
+        {"kind": "icmp", "targets": [[address, 0, identity]], "timeout": PROBE_TIMEOUT_S, "tries": 2},
+        {"kind": "tcp", "targets": [[address, port, identity]], "timeout": PROBE_TIMEOUT_S, "tries": 1},
+    ]
+    operation = {"op": "probe", "batches": batches}
+    response = run_operation(cluster, observer, operation, within=timedelta(seconds=4 * PROBE_TIMEOUT_S))
+    results = zip(("ping", "TCP"), response["batches"], strict=True)
+    return {kind: (column(batch, "outcome")[0], column(batch, "detail")[0] or "") for kind, batch in results}
+
+
+def _format_outcomes(outcomes: dict[str, tuple[str, str]]) -> str:
+    return "; ".join(
+        f"{kind} {outcome}" + (f": {detail}" if detail else "") for kind, (outcome, detail) in outcomes.items()
+    )

@@ -1,0 +1,92 @@
+"""Run each outage once per test run and share its record between checks and pytest workers."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import TypeAlias
+
+from filelock import FileLock
+
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.facts import Outage
+from meshproof.scenarios.survival.experiments import Experiment
+from meshproof.scenarios.survival.runner import PreconditionError
+from meshproof.storage.facts import GATHERING, OUTAGE_PREFIX, facts_file, read_facts, write_facts
+from meshproof.storage.files import write_json
+
+HISTORIES = "histories"
+"""The subdirectory of a run that holds the operation histories and pod logs."""
+
+RunnerFactory: TypeAlias = Callable[[Sequence[Experiment]], AbstractContextManager[Callable[[Experiment], Outage]]]
+"""Opens a context for a series of experiments and yields the function that runs one."""
+
+
+class OutageCache:
+    """The outage records of a run, one file each.
+
+    The first read runs all selected experiments, so that they share one workload. A failed experiment is not retried.
+    After a failed precondition the remaining experiments are skipped: their results could not be attributed to the
+    injected fault.
+
+    Args:
+        folder: the run's facts directory.
+        selected: the experiments that the run needs, in execution order.
+        open_runner: provides the function that runs them.
+    """
+
+    def __init__(self, folder: Path, selected: Sequence[Experiment], open_runner: RunnerFactory) -> None:
+        self._folder = folder
+        self._selected = selected
+        self._open_runner = open_runner
+        self._loaded: dict[str, Outage] = {}
+
+    def file(self, experiment: Experiment) -> Path:
+        """Return the path of an experiment's record."""
+        return facts_file(self._folder, OUTAGE_PREFIX + experiment.name)
+
+    def read(self, experiment: Experiment) -> Outage:
+        """Return an experiment's record, running the experiment if necessary.
+
+        Raises:
+            RequirementInconclusive: the experiment could not be run.
+        """
+        if experiment.name not in self._loaded:
+            # The disruptive lease already serializes experiments; this lock is a cheap safeguard.
+            with FileLock(self._folder / f".{OUTAGE_PREFIX}experiments.lock"):
+                if not self.is_finished(experiment):
+                    self._run_pending(experiment)
+            if (reason := self._failure_file(experiment)).exists():
+                raise RequirementInconclusive(json.loads(reason.read_text(encoding="utf-8")))
+            self._loaded[experiment.name] = read_facts(self.file(experiment), Outage)
+        return self._loaded[experiment.name]
+
+    def is_finished(self, experiment: Experiment) -> bool:
+        """Return whether the experiment has a record or a recorded failure."""
+        return self.file(experiment).exists() or self._failure_file(experiment).exists()
+
+    def _failure_file(self, experiment: Experiment) -> Path:
+        return self._folder / f"{OUTAGE_PREFIX}{experiment.name}.failed"
+
+    def _run_pending(self, requested: Experiment) -> None:
+        pending = [
+            candidate for candidate in dict.fromkeys([*self._selected, requested]) if not self.is_finished(candidate)
+        ]
+        with self._open_runner(pending) as run_experiment:
+            while pending:
+                experiment, *pending = pending
+                marker = self._folder / f"{OUTAGE_PREFIX}{experiment.name}{GATHERING}"
+                marker.touch()
+                try:
+                    write_facts(self.file(experiment), run_experiment(experiment))
+                except RequirementInconclusive as error:
+                    write_json(self._failure_file(experiment), str(error))
+                except Exception as error:
+                    message = f"the outage {experiment.name} could not be run: {str(error) or type(error).__name__}"
+                    skipped, pending = (pending, []) if isinstance(error, PreconditionError) else ([], pending)
+                    for each in (experiment, *skipped):
+                        write_json(self._failure_file(each), message)
+                finally:
+                    marker.unlink()

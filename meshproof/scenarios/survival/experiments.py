@@ -1,0 +1,180 @@
+"""Define the outage experiments of a run and map requirements to them.
+
+Requirements share outages to keep the disruption short. They run back to back, which also tests repeated failover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Enum
+
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import Gap, Outage
+from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Outcome, Verdict, not_tested
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.outages import PARTITION_MODES
+
+
+class TargetRegions(Enum):
+    """The rule that selects an experiment's target regions at run time."""
+
+    NAMED = "named"
+    """The region that the experiment names."""
+
+    PRIMARY = "primary"
+    """The region of the primary or of the workload's leaseholders."""
+
+    OTHERS = "others"
+    """Two non-primary regions. With three regions, this leaves the primary without a quorum."""
+
+    ALL = "all"
+    """Every region."""
+
+
+@dataclass(frozen=True)
+class Experiment:
+    """An outage to inject once per run.
+
+    Attributes:
+        name: unique in the run, such as "pods-us-east-1".
+        region: the target, if `targets` is NAMED.
+    """
+
+    name: str
+    mode: OutageMode
+    targets: TargetRegions = TargetRegions.NAMED
+    region: str = ""
+
+    def regions(self, plan: Plan, primary: str) -> tuple[str, ...]:
+        """Return the target regions. If `primary` is "", assume the first region of the plan."""
+        names = tuple(region.name for region in plan.regions)
+        primary = primary or names[0]
+        return {
+            TargetRegions.NAMED: (self.region,),
+            TargetRegions.PRIMARY: (primary,),
+            TargetRegions.OTHERS: tuple(name for name in names if name != primary)[:2],
+            TargetRegions.ALL: names,
+        }[self.targets]
+
+
+@dataclass(frozen=True)
+class OutageSelection:
+    """The command-line options that choose a run's outages.
+
+    Attributes:
+        everything: `--outages all`.
+        names: `--outage`.
+        region: `--region`. An empty value, as of an unset shell variable, is an error and does not select everything.
+    """
+
+    everything: bool = False
+    names: tuple[str, ...] = ()
+    region: str | None = None
+
+    @property
+    def is_narrow(self) -> bool:
+        """Whether the user named the outages or their region, and so expects no other disruption."""
+        return bool(self.names) or self.region is not None
+
+    def experiments(self, fleet: Fleet) -> tuple[Experiment, ...]:
+        """Return the selected experiments in execution order. Raises `ProvisionError` if an option matches none."""
+        default, extended = (plan_experiments(fleet.plan, fleet.outage_modes, all_outages=x) for x in (False, True))
+        if not self.is_narrow:
+            return extended if self.everything else default
+        if self.region not in (None, *(regions := [region.name for region in fleet.plan.regions])):
+            raise ProvisionError("no such region", where=f"--region {self.region}", expected=", ".join(regions))
+        known = {each.name: each for each in (*extended, *default) if self.region in (None, each.region)}
+        for name in self.names or (None,):
+            if not known or name not in (None, *known):
+                raise ProvisionError(
+                    "no such outage",
+                    where=f"--region {self.region}" if name is None else f"--outage {name}",
+                    expected=", ".join(known) or "--allow-disruption NAME, and a database section",
+                )
+        if self.names:
+            return tuple(each for each in known.values() if each.name in self.names)
+        if self.everything:
+            return tuple(known.values())
+        return tuple(known[f"{each.mode.value}-{self.region}"] for each in default)
+
+
+def plan_experiments(plan: Plan, modes: Iterable[OutageMode], *, all_outages: bool) -> tuple[Experiment, ...]:
+    """Return the experiments that `modes` supports, in execution order.
+
+    By default the primary region is partitioned, and then the new primary region loses power or, without power
+    control, its database pods. `all_outages` selects every mode in every region.
+    """
+    regions, supported = [region.name for region in plan.regions], frozenset(modes)
+    if not all_outages:
+        loss = OutageMode.POWER if OutageMode.POWER in supported else OutageMode.PODS
+        return tuple(_of_primary(mode) for mode in (OutageMode.ISOLATION, loss) if mode in supported)
+    experiments = (
+        _of_primary(OutageMode.CONTROL_PLANE),
+        _of_primary(OutageMode.ROUTING),
+        *(Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in regions),
+        _of_primary(OutageMode.SHUTDOWN),
+        _of_primary(OutageMode.ISOLATION),
+        Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS),
+        Experiment("pod-each", OutageMode.POD_EACH, TargetRegions.ALL),
+        Experiment("pods-two-regions", OutageMode.PODS, TargetRegions.OTHERS),
+        *(
+            Experiment(f"{mode.value}-{region}", mode, region=region)
+            for mode in (OutageMode.ISOLATION, OutageMode.POWER, OutageMode.HANG, OutageMode.ONE_WAY)
+            for region in regions
+        ),
+    )
+    return tuple(experiment for experiment in experiments if experiment.mode in supported)
+
+
+def _of_primary(mode: OutageMode) -> Experiment:
+    return Experiment(f"{mode.value}-primary", mode, TargetRegions.PRIMARY)
+
+
+def experiments_for(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:
+    """Return the experiments that a requirement's catalogue entry selects."""
+    entry = load_catalogue().get(requirement)
+    modes = set(map(OutageMode, entry.outages))
+    if not modes:
+        return tuple(experiments)
+    return tuple(
+        experiment
+        for experiment in experiments
+        if experiment.mode in modes and (experiment.targets is TargetRegions.OTHERS) is entry.two_regions
+    )
+
+
+def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool) -> Verdict | None:
+    """Return a not-tested verdict if the run has no experiment for the requirement, otherwise None."""
+
+    def covered(modes: Iterable[OutageMode], *, all_outages: bool) -> bool:
+        return bool(experiments_for(requirement, plan_experiments(fleet.plan, modes, all_outages=all_outages)))
+
+    if covered(fleet.outage_modes, all_outages=all_outages):
+        return None
+    if covered(fleet.outage_modes, all_outages=True):
+        return Verdict(Outcome.NOT_TESTED, "", "needs --outages all", opt_in=True, needs_all_outages=True)
+    partitions = covered(PARTITION_MODES, all_outages=True)
+    step = "outages.partition_image" if partitions else "an outage mode that this environment lacks"
+    return not_tested("", f"needs {step} (docs/guides/outages.md)", opt_in=True)
+
+
+def failed_outage(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:
+    """Return a record with only a gap for an experiment that failed, so that the others can still be judged."""
+    assert plan.database is not None
+    return Outage(
+        name=experiment.name,
+        engine=plan.database.engine,
+        version=version,
+        mode=experiment.mode,
+        regions=experiment.regions(plan, primary=""),
+        primary="",
+        origin=0.0,
+        wall=0.0,
+        events=(),
+        operations=(),
+        finals=(),
+        gaps=(Gap("", f"the outage {experiment.name}", reason),),
+    )

@@ -1,0 +1,574 @@
+"""Run outage experiments: reach steady state, inject the fault, heal it, await recovery and take final reads."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from itertools import chain, product
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
+from meshproof.analysis.survival.availability import AccessType, is_error, select_operations
+from meshproof.analysis.survival.downtime import exceeds_budget
+from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
+from meshproof.analysis.survival.quorum import MIN_WRITE_ATTEMPTS
+from meshproof.analysis.survival.stalls import longest_stall
+from meshproof.analysis.survival.user_data import longest_excess, spared_canaries, unavailable_ranges
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
+from meshproof.model.facts.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
+from meshproof.model.fleet import OutageMode
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Plan
+from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseError, SessionError
+from meshproof.probes.runtime.polling import poll
+from meshproof.provision.outages import OutageRequest, Outages
+from meshproof.scenarios.survival.durations import OVERRUN, FaultDurations, takes_majority
+from meshproof.scenarios.survival.history import HistoryRecorder
+from meshproof.scenarios.survival.workload import Request, SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
+from meshproof.storage.files import write_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from meshproof.probes.database.interface import DatabaseAdapter, DatabaseSession
+    from meshproof.scenarios.survival.experiments import Experiment
+    from meshproof.scenarios.survival.monitor import MonitorSamples, OutageMonitor
+
+    _MinoritySession = tuple[str, timedelta, Request, DatabaseSession]
+
+DATA_PLANE_INTACT = frozenset({OutageMode.CONTROL_PLANE, OutageMode.ROUTING, OutageMode.SHUTDOWN})
+"""The modes in which no region loses its data plane, so all clients must keep working."""
+
+_BASELINE_ATTEMPTS = 3
+"""The limit on attempts to record a baseline without a stall."""
+
+_HOLD_STEPS = 4
+"""The number of times that clients open new sessions while an outage is held."""
+
+CLIENT_FAILOVER_MODES = frozenset({OutageMode.PODS, OutageMode.POD_EACH}) | DATA_PLANE_INTACT
+"""The modes that leave the target's network intact, so that its clients can fail over to remote pods."""
+
+
+@dataclass(frozen=True)
+class ExperimentTiming:
+    """Minimum observation times and sample sizes. The upper limits are the plan's budgets.
+
+    Attributes:
+        steady: the length of the baseline.
+        steady_hitless: the length of the baseline for faults that must cause no stall.
+        min_fault: the duration of such a fault.
+        quiet: the time without an acknowledged write after which writes count as stopped.
+        min_acks: the successful reads, and writes, required per region and phase.
+        min_recovered_acks: the same, after full replication is restored.
+    """
+
+    steady: timedelta = timedelta(seconds=1)
+    steady_hitless: timedelta = timedelta(seconds=2)
+    min_fault: timedelta = timedelta(seconds=5)
+    quiet: timedelta = timedelta(seconds=6)
+    min_acks: int = 8
+    min_recovered_acks: int = 2
+
+
+@dataclass(frozen=True)
+class ExperimentContext:
+    """The dependencies and settings of an experiment.
+
+    Attributes:
+        version: the database version, for the report.
+        folder: the directory for histories (NAME.jsonl) and pod logs.
+        accepted: the databases whose loss of quorum the user has accepted.
+    """
+
+    plan: Plan
+    database: DatabaseAdapter
+    version: str
+    outages: Outages
+    monitor: OutageMonitor
+    folder: Path
+    rate: WorkloadRate = field(default_factory=WorkloadRate)
+    timing: ExperimentTiming = field(default_factory=ExperimentTiming)
+    accepted: frozenset[str] = frozenset()
+
+
+class PreconditionError(Exception):
+    """The database is unhealthy before an experiment. No fault was injected."""
+
+
+class QuorumLossError(Exception):
+    """An outage would cost data its quorum, which the user has not accepted. No fault was injected."""
+
+
+class OutageRunner:
+    """Runs any of the given experiments back to back under one shared workload."""
+
+    def __init__(self, context: ExperimentContext, experiments: Iterable[Experiment]) -> None:
+        self._context = context
+        self._keys = {experiment: WorkloadKeys.of(experiment.name) for experiment in experiments}
+        self._used_keys: list[WorkloadKeys] = []
+        self._workload: SqlWorkload | None = None
+        self._remark = ""
+        self._recovered = True
+
+    def __enter__(self) -> OutageRunner:
+        """Return the runner. The workload starts with the first experiment."""
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Stop the clients and drop their data, unless the database has not recovered and could not drop it."""
+        if self._workload is not None:
+            self._workload.stop()
+            if self._recovered:
+                with suppress(DatabaseError, ProbeError):
+                    self._context.database.clear()
+
+    def run_experiment(self, experiment: Experiment) -> Outage:
+        """Run an experiment and return its record. The fault is healed even after an error.
+
+        Raises:
+            PreconditionError: the database was under-replicated or unavailable before the fault.
+            QuorumLossError: the outage was refused.
+            DatabaseError: the workload's tables could not be created.
+            OutageError: the fault could not be injected or healed.
+            ProbeError: the database pods could not be listed.
+        """
+        try:
+            outage = self._run(experiment)
+        except PreconditionError as error:
+            raise PreconditionError("; ".join((str(error), *save_logs(self._context, experiment.name)))) from error
+        self._recovered = outage.at(Milestone.RECOVERED) is not None
+        return outage
+
+    def _run(self, experiment: Experiment) -> Outage:
+        context, database = self._context, self._context.database
+        # Do not wait again for a database that did not recover from the last outage.
+        _require_healthy(database, database.limits.settle if self._recovered else timedelta(0))
+        if self._workload is None:
+            self._remark = database.prepare([key for keys in self._keys.values() for key in keys.all])
+            names = [region.name for region in context.plan.regions]
+            canaries, timeout = database_of(context.plan).canaries, OPERATION_TIMEOUTS[database.engine]
+            self._workload = SqlWorkload(database, names, canaries, timeout, context.rate)
+        remarks = [self._remark] if self._remark else []
+        keys = self._keys[experiment]
+        outage = _ExperimentRun(experiment, keys, context, self._workload, remarks, tuple(self._used_keys)).run()
+        self._used_keys.append(keys)
+        if not exceeds_budget(context.plan, outage):
+            return outage
+        return replace(outage, remarks=(*outage.remarks, *save_logs(context, experiment.name)))
+
+
+class _ExperimentRun:
+    """The state of one running experiment. `earlier` holds the keys of the preceding experiments."""
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        keys: WorkloadKeys,
+        context: ExperimentContext,
+        workload: SqlWorkload,
+        remarks: Iterable[str],
+        earlier: Sequence[WorkloadKeys],
+    ) -> None:
+        self._experiment = experiment
+        self._keys = keys
+        self._context = context
+        self._workload = workload
+        self._regions = tuple(region.name for region in context.plan.regions)
+        self._events: list[OutageEvent] = []
+        self._gaps: list[Gap] = []
+        self._remarks = list(remarks)
+        self._earlier = earlier
+        self._health_error = ""
+        self._terminations: tuple[PodTermination, ...] = ()
+        self._durations = FaultDurations.of(context.plan, experiment)
+        self._takes_majority = takes_majority(context.plan, experiment)
+        self._timeout = OPERATION_TIMEOUTS[context.database.engine]
+        self._multi_active = context.database.engine == COCKROACHDB
+        self._impact = Impact()
+
+    def run(self) -> Outage:
+        context, experiment = self._context, self._experiment
+        started, wall = time.monotonic(), time.time()
+        with self._recording() as history:
+            samples = context.monitor.start()
+            self._read(history, self._regions[:1], self._keys.initial_reads)
+            self._workload.local = self._multi_active
+            self._workload.start(self._keys, history)
+            self._record_baseline(history)
+            before, primary = context.monitor.pods(), context.database.primary_region()
+            targets = experiment.regions(context.plan, primary)
+            history.wait(lambda: all(any_ready(samples, region) for region in targets), context.timing.min_fault)
+            self._predict(targets, before)
+            self._inject_and_heal(history, samples, targets)
+            self._wait_for_recovery(history)
+            self._workload.pause()
+            self._mark(Milestone.ENDED)
+            operations = history.operations()
+            # Two rounds distinguish divergent regions from a late commit between two reads.
+            finals = self._read(history, self._regions, self._keys.finals)
+            readable = [region for region in self._regions if any(final.region == region for final in finals)]
+            finals += self._read(history, readable, self._keys.finals)
+            # Writes from earlier outages must survive this one too.
+            ledgers = [(OperationType.READ_LEDGER, keys.ledger) for keys in self._earlier]
+            rereads = self._read(history, readable, ledgers) if ledgers else []
+        after = self._pods_after()
+        return Outage(
+            experiment.name,
+            context.database.engine,
+            context.version,
+            experiment.mode,
+            targets,
+            primary,
+            started,
+            wall,
+            tuple(self._events),
+            tuple(operation for operation in operations if not operation.is_canary),
+            tuple(finals),
+            tuple(rereads),
+            tuple(samples.paths),
+            tuple(samples.routes),
+            tuple(samples.names),
+            tuple(samples.readiness),
+            before,
+            after,
+            self._terminations,
+            round(time.monotonic() - started, 3),
+            (*self._remarks, *samples.remarks),
+            (*samples.gaps, *self._gaps),
+            self._impact,
+            tuple(samples.ranges),
+            tuple(operation for operation in operations if operation.is_canary),
+        )
+
+    def _predict(self, targets: Sequence[str], pods: Sequence[DatabasePod]) -> None:
+        """Predict the loss of quorum from the current placement. Raises QuorumLossError unless it is accepted."""
+        context = self._context
+        placement = replace(context.database.read_placement(), pods=tuple((pod.region, pod.name) for pod in pods))
+        self._impact = predict_impact(context.plan, placement, self._experiment.mode, targets)
+        if options := missing_acceptance(self._impact, context.accepted):
+            raise QuorumLossError(
+                f"refused for {format_list(targets)}, and no fault was injected: {describe_impact(self._impact)}; "
+                f"to accept that, pass {options}"
+            )
+
+    def _pods_after(self) -> tuple[DatabasePod, ...]:
+        """List the pods, or record a gap: an API server that has not returned must not cost the whole record."""
+        try:
+            return self._context.monitor.pods()
+        except ProbeError as error:
+            self._gaps.append(Gap("", "the database pods after the outage", str(error), ("after",)))
+            return ()
+
+    def _record_baseline(self, history: HistoryRecorder) -> None:
+        """Record a baseline in which all regions are available and the database is fully replicated.
+
+        An earlier check or an overloaded host can cause a failover during the baseline. That would invalidate a stall
+        measurement, so the baseline is then repeated.
+        """
+        database = self._context.database
+        for _ in range(_BASELINE_ATTEMPTS):
+            since = self._wait_until_steady(history)
+            _require_healthy(database, database.limits.settle)
+            if self._experiment.mode not in DATA_PLANE_INTACT or not self._has_stalled(history, since):
+                break
+        self._events.append(OutageEvent(Milestone.STEADY, since))
+
+    def _has_stalled(self, history: HistoryRecorder, since: float) -> bool:
+        now, limit = time.monotonic(), self._context.plan.budgets.stall.total_seconds()
+        operations = history.operations()
+        return any(
+            longest_stall(select_operations(operations, region, work), since, now) > limit
+            for region in self._regions
+            for work in AccessType
+        )
+
+    def _wait_until_steady(self, history: HistoryRecorder) -> float:
+        """Wait for steady service in every region and return its start time (s, monotonic)."""
+        timing = self._context.timing
+        duration = timing.steady_hitless if self._experiment.mode in DATA_PLANE_INTACT else timing.steady
+        within = self._context.database.limits.failover + duration
+        since = started = time.monotonic()
+        canaries = len(database_of(self._context.plan).canaries)
+
+        def is_available(region: str) -> bool:
+            complete = len(history.last_acks([region])) == len(AccessType) * len(TABLE_OPERATIONS) + canaries
+            return complete and history.min_acknowledged([region], since) >= timing.min_acks
+
+        if history.wait(lambda: history.min_acknowledged(self._regions, since) > 0, within):
+            since = time.monotonic()
+
+            def steady() -> bool:
+                lasted = time.monotonic() - since >= duration.total_seconds()
+                return lasted and all(map(is_available, self._regions))
+
+            if history.wait(steady, within):
+                return since
+        unavailable = [name for name in self._regions if not is_available(name)]
+        failed = (op for op in history.completed_since(started) if is_error(op) and op.region in unavailable)
+        error = next((with_sqlstate(f"{op.data}: {op.message or 'failed'}", op.code) for op in failed), "none")
+        raise PreconditionError(
+            f"clients in {format_list(unavailable)} reached no steady state within {within.total_seconds():g} s; "
+            f"no fault was injected (last error: {explain_refusal(error) or error})"
+        )
+
+    def _inject_and_heal(self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str]) -> None:
+        """Inject the fault, observe it, and heal it."""
+        order = OutageRequest(self._experiment.mode, tuple(targets), ttl=self._durations.ttl)
+        survivors = [name for name in self._regions if name not in targets]
+        minority = survivors if self._takes_majority else targets if order.mode is OutageMode.ISOLATION else ()
+        with ExitStack() as stack:
+            sessions = self._open_minority_sessions(minority, stack)
+            self._workload.local = False
+            try:
+                self._mark(Milestone.INJECTING)
+                self._terminations = self._context.outages.begin(order)
+                since = self._mark(Milestone.EFFECTIVE)
+                writers = self._start_minority_requests(history, sessions, stack)
+                self._observe(history, samples, targets, since, writers)
+                if order.mode is OutageMode.PODS:
+                    self._gaps += reverted_outage_gaps(samples, targets, since)
+                if self._takes_majority:
+                    self._restore_quorum(history, targets)
+            finally:
+                if self._events[-1].milestone is not Milestone.HEALING_REMAINDER:
+                    self._mark(Milestone.HEALING)
+                self._context.outages.heal()
+                self._mark(Milestone.HEALED)
+
+    def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
+        """Return (region, delay, its one request, session) for nodes that are about to lose their quorum.
+
+        Such a node accepts no login, and the workload's sessions end with the first statement that blocks. The reads
+        come after the majority has written, so that a stale one shows in the history.
+        """
+        step = self._durations.hold / _HOLD_STEPS
+        append: Request = (OperationType.APPEND, self._keys.ledger, lambda number: (number,))
+        read: Request = (OperationType.READ, self._keys.registers[0], no_arguments)
+        delays = [step * number for number in range(1, _HOLD_STEPS) if step]
+        requests = [(timedelta(0), append)] * MIN_WRITE_ATTEMPTS + list(product(delays, (append, read)))
+
+        def connect(attempt: tuple[str, timedelta, Request]) -> DatabaseSession:
+            return stack.enter_context(
+                closing(self._context.database.connect(attempt[0], within=self._timeout, local=True))
+            )
+
+        attempts = [(region, *request) for region in regions for request in requests]
+        return [(*attempt, session) for attempt, session in map_concurrently(connect, attempts)]
+
+    def _start_minority_requests(
+        self, history: HistoryRecorder, sessions: Iterable[_MinoritySession], stack: ExitStack
+    ) -> list[threading.Thread]:
+        """Start a thread for each session's request. Closing `stack` cancels those that are not yet due."""
+        cancelled = threading.Event()
+
+        def send(region: str, delay: timedelta, request: Request, session: DatabaseSession) -> None:
+            if not cancelled.wait(delay.total_seconds()):
+                self._workload.run(region, session, history, [request], self._timeout)
+
+        threads = [threading.Thread(target=send, args=each, name="minority", daemon=True) for each in sessions]
+        for thread in threads:
+            thread.start()
+            stack.callback(thread.join)
+        stack.callback(cancelled.set)
+        return threads
+
+    def _observe(
+        self,
+        history: HistoryRecorder,
+        samples: MonitorSamples,
+        targets: Sequence[str],
+        since: float,
+        writers: Sequence[threading.Thread],
+    ) -> None:
+        """Hold the fault, then wait for enough samples on new sessions. Stop as soon as the RTO budget is exceeded."""
+        plan, durations = self._context.plan, self._durations
+        survivors = [name for name in self._regions if name not in targets]
+        spared = spared_canaries(plan, self._impact)
+
+        def last_acks() -> list[Operation]:
+            return [op for op in history.last_acks(survivors) if not op.is_canary or op.key in spared]
+
+        def exceeded() -> bool:
+            oldest = min((op.completed for op in last_acks()), default=time.monotonic())
+            totals = unavailable_ranges(list(samples.ranges), survivors, since, time.monotonic())
+            excess = longest_excess(totals, self._impact.ranges)
+            return max(time.monotonic() - max(since, oldest), excess) > durations.timeout.total_seconds()
+
+        for _ in range(_HOLD_STEPS):
+            if history.wait(exceeded, durations.hold / _HOLD_STEPS):
+                return
+            if self._experiment.mode not in DATA_PLANE_INTACT:
+                self._workload.reconnect()  # a login needs system ranges that an open session does not
+        held = time.monotonic()
+
+        def done() -> bool:
+            if any(writer.is_alive() for writer in writers):
+                return False
+            if self._takes_majority:
+                return self._has_stopped(history, samples, survivors, since)
+            sampled = {sample.region for sample in list(samples.ranges) if sample.at >= since}
+            return (
+                all(op.invoked >= held for op in last_acks())
+                and (not self._multi_active or sampled.issuperset(survivors))
+                and self._has_enough_samples(history, samples, targets, held)
+            )
+
+        history.wait(lambda: done() or exceeded(), durations.timeout)
+
+    def _restore_quorum(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
+        """Restore one region, which restores quorum, and wait for service before the others are restored."""
+        available = [name for name in self._regions if name not in targets[1:]]
+        since = self._mark(Milestone.HEALING)
+        self._context.outages.restore_region(targets[0])
+        history.wait(
+            lambda: history.min_acknowledged(available, since) >= self._context.timing.min_acks,
+            self._context.plan.budgets.rejoin,
+        )
+        self._mark(Milestone.HEALING_REMAINDER)
+
+    def _has_stopped(
+        self, history: HistoryRecorder, samples: MonitorSamples, survivors: Sequence[str], since: float
+    ) -> bool:
+        """Return whether the survivors have visibly lost their quorum."""
+        quiet = history.seconds_since_write(self._regions, since) >= self._context.timing.quiet.total_seconds()
+        # A pod that has lost only its peers may stay ready, because it can still serve reads.
+        return quiet and (self._experiment.mode is OutageMode.PODS or all_unready(samples, survivors, since))
+
+    def _has_enough_samples(
+        self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], since: float
+    ) -> bool:
+        """Return whether the judges have enough samples for the fault to be healed."""
+        mode, timing = self._experiment.mode, self._context.timing
+        survivors = [name for name in self._regions if name not in targets]
+        if mode in DATA_PLANE_INTACT and time.monotonic() - since < timing.min_fault.total_seconds():
+            return False
+        available = self._regions if mode in CLIENT_FAILOVER_MODES else survivors
+        if history.min_acknowledged(available, since) < timing.min_acks:
+            return False
+        return mode is not OutageMode.ISOLATION or all_unready(samples, targets, since)
+
+    def _wait_for_recovery(self, history: HistoryRecorder) -> None:
+        """Wait for full replication, also past its budget: data loss matters most after the hardest outage."""
+        budgets, timing, healed = self._context.plan.budgets, self._context.timing, time.monotonic()
+        database = self._context.database
+        within = budgets.rejoin + OVERRUN + database.limits.settle
+        self._health_error = poll(database.unhealthy_reason, until=lambda error: not error, within=within)
+        if self._health_error:
+            self._remarks.append(
+                f"not fully replicated {within.total_seconds():g} s after healing: {self._health_error}"
+            )
+            return
+        if self._multi_active:
+            self._workload.local = True
+            self._workload.reconnect()
+        recovered = self._mark(Milestone.RECOVERED)
+        # DB-SURV-004 needs acknowledgements in the restored regions after recovery, not only during it.
+        history.wait(
+            lambda: (
+                history.min_acknowledged(self._regions, healed) >= timing.min_acks
+                and history.min_acknowledged(self._regions, recovered) >= timing.min_recovered_acks
+            ),
+            budgets.rto,
+        )
+
+    def _read(
+        self, history: HistoryRecorder, regions: Sequence[str], queries: Sequence[tuple[OperationType, str]]
+    ) -> list[Operation]:
+        """Run the reads from all regions concurrently. A region that cannot connect is recorded as a gap."""
+        reads = map_concurrently(lambda region: self._read_from(region, history, queries), regions)
+        return sorted(chain.from_iterable(each for _, each in reads), key=lambda operation: operation.number)
+
+    def _read_from(
+        self, region: str, history: HistoryRecorder, queries: Sequence[tuple[OperationType, str]]
+    ) -> list[Operation]:
+        """Repeat the reads until all succeed. The region's probe pod may restart later than its database pods."""
+        database, requests = self._context.database, [(*query, no_arguments) for query in queries]
+
+        def attempt() -> list[Operation] | str:
+            try:
+                with closing(database.connect(region, within=self._timeout)) as session:
+                    return self._workload.run(region, session, history, requests, database.limits.failover)
+            except SessionError as error:
+                return str(error)
+
+        result = poll(
+            attempt,
+            until=lambda reads: not isinstance(reads, str) and all(op.result is OperationResult.OK for op in reads),
+            within=database.limits.failover if self._health_error else database.limits.settle,
+        )
+        if isinstance(result, str):
+            self._gaps.append(Gap(region, "final reads", result, ("finals",)))
+            return []
+        return result
+
+    @contextmanager
+    def _recording(self) -> Iterator[HistoryRecorder]:
+        """Open the history. On exit, pause the workload and stop the monitor."""
+        context = self._context
+        history = HistoryRecorder(context.folder / f"{self._experiment.name}.jsonl")
+        try:
+            yield history
+        finally:
+            self._workload.pause()
+            context.monitor.stop()
+            history.close()
+
+    def _mark(self, milestone: Milestone) -> float:
+        now = time.monotonic()
+        self._events.append(OutageEvent(milestone, now))
+        return now
+
+
+def save_logs(context: ExperimentContext, name: str) -> list[str]:
+    """Save the pod logs before the pods disappear, and return one remark per pod with the path or error.
+
+    Ready pods are included, because all pods of a database without a primary may be ready.
+    """
+    context.folder.mkdir(parents=True, exist_ok=True)
+    remarks = []
+    for pod, tail in context.monitor.logs().items():
+        if isinstance(tail, str):
+            log = context.folder / f"{name}.{pod}.log"
+            write_text(log, tail)
+            remarks.append(f"log of {pod}: {context.folder.name}/{log.name}")
+        else:
+            remarks.append(f"log of {pod} unavailable: {tail}")
+    return remarks
+
+
+def _require_healthy(database: DatabaseAdapter, within: timedelta) -> None:
+    health_error = poll(database.unhealthy_reason, until=lambda health_error: not health_error, within=within)
+    if health_error:
+        raise PreconditionError(
+            f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s: {health_error}"
+        )
+
+
+def reverted_outage_gaps(samples: MonitorSamples, regions: Sequence[str], since: float) -> list[Gap]:
+    """Return a gap for each pod that was ready although the outage should have kept it down."""
+    ready = {(sample.region, sample.pod) for sample in list(samples.readiness) if sample.ready and sample.at > since}
+    error = "a controller restored it during the outage; set database.operator, and suspend GitOps reconciliation"
+    return [Gap(region, f"pod {pod}", error) for region, pod in sorted(ready) if region in regions]
+
+
+def any_ready(samples: MonitorSamples, region: str) -> bool:
+    """Return whether any sample shows a ready pod in the region."""
+    return any(sample.ready for sample in list(samples.readiness) if sample.region == region)
+
+
+def all_unready(samples: MonitorSamples, regions: Sequence[str], since: float) -> bool:
+    """Return whether every region has samples since `since`, and no pod's latest response is "ready"."""
+    last: dict[tuple[str, str], bool | None] = {}
+    for sample in list(samples.readiness):
+        if sample.at >= since and sample.region in regions:
+            pod = (sample.region, sample.pod)
+            last[pod] = last.get(pod) if sample.ready is None else sample.ready
+    return {region for region, _ in last} == set(regions) and not any(last.values())

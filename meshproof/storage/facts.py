@@ -1,0 +1,44 @@
+"""The facts/ folder of a run or recording: one JSON file per family of facts, and one per outage."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TypeVar
+
+from meshproof.model.facts import Outage
+from meshproof.storage.files import read_bytes, write_text
+from meshproof.storage.serialization import from_json, to_json
+
+F = TypeVar("F")
+
+OUTAGE_PREFIX = "outage-"
+
+GATHERING = ".gathering"
+"""Suffix of the marker file that exists while a process gathers a family."""
+
+RECORDED = ("*.json", "*.json.gz", "*.failed")
+"""The files that belong in a recording. NAME.failed holds the reason why NAME could not be gathered."""
+
+_COMPRESSED = ("reachability", "enforcement", OUTAGE_PREFIX)
+"""These have one row per probe or database operation. The others are small, and stay readable in a browser."""
+
+
+def facts_file(folder: Path, name: str) -> Path:
+    """Return the path of a family ("routing") or an outage ("outage-two-regions")."""
+    return folder / (f"{name}.json.gz" if name.startswith(_COMPRESSED) else f"{name}.json")
+
+
+def write_facts(path: Path, facts: object) -> None:
+    """Write a family or an outage."""
+    write_text(path, to_json(facts, compact=path.suffix == ".gz"))
+
+
+def read_facts(path: Path, kind: type[F]) -> F:
+    """Read a family or an outage. Raises OSError, or ValueError if the content is invalid."""
+    return from_json(kind, read_bytes(path))
+
+
+def read_outages(folder: Path) -> tuple[Outage, ...]:
+    """Read all outages, in chronological order."""
+    outages = [read_facts(path, Outage) for path in folder.glob(f"{OUTAGE_PREFIX}*.json.gz")]
+    return tuple(sorted(outages, key=lambda outage: outage.origin))

@@ -1,0 +1,5 @@
+"""The location of the clone."""
+
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]

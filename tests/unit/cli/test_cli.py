@@ -1,0 +1,99 @@
+"""Dispatch, help, completion and errors of the `meshproof` command."""
+
+import io
+import os
+import subprocess
+import sys
+
+import pytest
+
+from meshproof.cli.main import cli, main
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.provider import resolve_environment
+from tests.paths import ROOT
+
+MINIMAL = str(ROOT / "examples/environments/minimal.yaml")
+
+
+@pytest.mark.parametrize(
+    "module", sorted((ROOT / "meshproof/cli/commands").glob("[a-z]*.py")), ids=lambda path: path.stem
+)
+def test_every_command_has_help_and_documentation(module):
+    name = module.stem.replace("_", "-")
+    assert main([name, "--help"]) == 0
+    assert f"`{name}" in (ROOT / "docs/reference/cli.md").read_text()
+
+
+def test_help_imports_no_command():
+    script = "import sys, meshproof.cli.main; meshproof.cli.main.main(['--help']); print(*sys.modules)"
+    words = set(subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True).split())
+    assert set(cli.commands) <= words
+    assert not words & {"meshproof.cli.commands", "pydantic", "yaml", "pytest"}
+
+
+@pytest.mark.parametrize(
+    ("line", "word"), [("val", "validate"), ("run --allow", "--allow-disruption"), ("lab sh", "shell")]
+)
+def test_completion(line, word, monkeypatch, capsys):
+    assert main(["completion", "zsh"]) == 0
+    assert "_MESHPROOF_COMPLETE" in capsys.readouterr().out
+    monkeypatch.setenv("_MESHPROOF_COMPLETE", "bash_complete")
+    monkeypatch.setenv("COMP_WORDS", f"meshproof {line}")
+    monkeypatch.setenv("COMP_CWORD", str(len(line.split())))
+    with pytest.raises(SystemExit):
+        main([])
+    assert capsys.readouterr().out == f"plain,{word}\n"
+
+
+@pytest.mark.parametrize("environment", ["a.yaml", "--env a.yaml"])
+def test_run_replaces_itself_with_pytest(environment, monkeypatch):
+    command = []
+    monkeypatch.setenv("PYTEST_ADDOPTS", "")
+    monkeypatch.setattr(os, "execv", lambda _, argv: command.extend(argv))
+    main(f"run -n0 --requirement A {environment} -k bgp --keep --requirement B".split())
+    expected = "--env=a.yaml --numprocesses=0 --requirement=A --requirement=B --keep --reports=reports -k bgp"
+    assert command[command.index("-c") + 2 :] == expected.split()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "message"),
+    [
+        (["run"], 4, "Name an environment file"),
+        (["replay", "nowhere"], 4, "does not exist"),
+        (["validate", "nowhere.yaml"], 4, "nowhere.yaml"),
+        (["validate", MINIMAL], 4, "kubeconfig"),
+        (["validate", MINIMAL, "--no-credentials"], 0, "is valid"),
+        (["rbac", MINIMAL, "--region", "mars"], 4, "us-east-1, us-east-2"),
+        (["heal", MINIMAL], 0, "minimal: no outage"),
+        (["explain", "net-addr-003"], 0, "# NET-ADDR-003"),
+        (["explain", "NET-ADDR"], 0, "NET-ADDR-002"),
+        (["explain", "NET-ADR-003"], 4, "did you mean"),
+        (["explain", "net-dns-1"], 4, "did you mean 'NET-DNS-001'"),
+        (["heal", "--list"], 0, "no outage"),
+        (["policy", "lint", "--nonsense"], 2, "No such option"),
+    ],
+)
+def test_exit_code_and_message(arguments, code, message, capsys, monkeypatch, tmp_path):
+    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "absent"))
+    assert main(arguments) == code
+    assert message in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("path", ["x" * 300, "~no-such-user/prod.yaml"], ids=["stat fails", "unknown user"])
+def test_inaccessible_path_is_a_usage_error(path):
+    assert [main([*command.split(), path]) for command in ("plan", "report", "policy lint")] == [4, 4, 2]
+    with pytest.raises(ProvisionError, match="--env"):
+        resolve_environment(path)
+
+
+@pytest.mark.parametrize("errors", ["strict", "surrogateescape"])
+def test_lint_rejects_invalid_utf8_on_standard_input(errors, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("# é".encode("latin-1")), "utf-8", errors))
+    assert main(["policy", "lint", "-"]) == 2
+
+
+def test_validate_reports_unknown_home_directory(tmp_path, capsys):
+    (tmp_path / "prod.yaml").write_text("kubeconfig: ~.kube/config")
+    assert main(["validate", str(tmp_path / "prod.yaml")]) == 4
+    assert "unknown home directory" in capsys.readouterr().err

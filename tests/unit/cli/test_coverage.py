@@ -1,0 +1,60 @@
+"""The predicted coverage of the sample files. tests/lab/calico/test_doctor.py compares one with a run."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.cli.coverage import predict_coverage
+from meshproof.model.fleet import ENABLED_BY, Fleet
+from meshproof.model.verdict import Outcome
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.provider import allow_disruption
+from meshproof.provision.providers.attach import capabilities
+from meshproof.reporting.gate import Gate
+from tests.paths import ROOT
+
+
+def fleet_of(sample):
+    environment = load_environment(ROOT / f"examples/environments/{sample}.yaml", kubeconfigs=False)
+    return Fleet(environment.plan(), "attach", (), capabilities(environment))
+
+
+@pytest.mark.parametrize("sample", sorted(path.stem for path in ROOT.glob("examples/environments/*.yaml")))
+def test_every_untested_requirement_names_a_step(sample):
+    fleet = fleet_of(sample)
+    for each in (fleet, allow_disruption(fleet, fleet.plan.name)):
+        results = predict_coverage(each, {})
+        assert not results.with_outcome(Outcome.NOT_COVERED)
+        assert all(row.reason.startswith("needs ") for row in results.with_outcome(Outcome.NOT_TESTED))
+
+
+@pytest.mark.parametrize(
+    ("sample", "domain", "rpc_port"),
+    [
+        ("eks", "cockroachdb.eu-central-1.svc.cluster.local", 26257),
+        ("gke", "cockroachdb.us-east1-b.svc.cluster.local", 26257),
+        ("operator", "cockroachdb.cockroach-ns.svc.cluster.gke.gcp-us-east1", 26258),
+    ],
+)
+def test_vendor_samples_match_their_guides_and_can_pass_the_gate(sample, domain, rpc_port):
+    fleet = fleet_of(sample)
+    plan = fleet.plan
+    assert (plan.database.pod_domain(plan.regions[0].name), plan.database.rpc_port) == (domain, rpc_port)
+    gate = Gate(predict_coverage(fleet, {}), "must", plan.scope, (), None)
+    assert [(row.requirement.id, row.reason) for row in gate.blocking] == []
+
+
+@pytest.mark.parametrize("requirement", ["NET-ADDR-001", "NET-MTU-004", "NET-UNDR-003"])
+def test_includes_what_judges_skip_by_the_plan(requirement):
+    for sample, outcome in (("gke", Outcome.NOT_APPLICABLE), ("aws-calico", Outcome.MET)):
+        fleet = fleet_of(sample)
+        fleet = replace(fleet, capabilities=fleet.capabilities.union(ENABLED_BY))
+        assert predict_coverage(fleet, {}).row(requirement).verdict is outcome
+
+
+def test_outage_steps_enable_their_requirements():
+    fleet = fleet_of("operator")
+    assert predict_coverage(fleet, {}).row("DB-SURV-006").reason == "needs --allow-disruption"
+    fleet = allow_disruption(fleet, "operator")
+    assert predict_coverage(fleet, {}).row("DB-SURV-006").reason == "needs --outages all"
+    assert predict_coverage(fleet, {}, all_outages=True).row("DB-SURV-006").verdict is Outcome.MET

@@ -1,0 +1,336 @@
+"""`meshproof init` on constructed clusters: managed networks, CNI variants, databases and errors."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+
+from meshproof.cli.draft.document import comment, observed, render
+from meshproof.cli.main import main
+from meshproof.kube.errors import ApiError
+
+OUTPUT = Path("meshproof.yaml")
+ARN = "arn:aws:eks:us-east-1:123456789012:cluster/East"
+START = "exec /cockroach/cockroach start --locality=cloud=x,region=db-{} --port=26258 --sql-addr=:26257"
+
+
+class FakeCluster:
+    """Serves objects by resource, and has no method that writes. It starts as an EKS cluster."""
+
+    def __init__(self, context, number):
+        self.region, self.description, self.number = context, context, number
+        self.objects, self.errors = {}, {}
+        self.add("namespaces", "kube-system", meta={"uid": context})
+        for zone in (0, 64):
+            status = {"addresses": [{"type": "InternalIP", "address": f"10.{number}.{zone}.5"}]}
+            self.add("nodes", f"node-{zone}", spec={"providerID": "aws:///i-1"}, status=status)
+        self.add("nodes", "windows", {"kubernetes.io/os": "windows"})
+        self.add("services", "default/kubernetes", spec={"clusterIP": "172.20.0.1"})
+        dns = {"k8s-app": "kube-dns"}
+        self.add("services", "kube-dns", spec={"clusterIP": "172.20.0.10", "selector": dns, "ports": [{"port": 53}]})
+        self.dns_pod = self.pod("coredns", dns)
+        self.dns_pod["status"]["podIP"] = f"10.{number}.9.9"
+        self.dns = self.add("configmaps", "coredns", data={"Corefile": ". {\n kubernetes cluster.local\n}\n"})["data"]
+
+    def add(self, resource, name, labels=None, meta=None, **fields):
+        namespace, _, name = name.rpartition("/")
+        metadata = {"name": name, "namespace": namespace or "kube-system", "labels": labels or {}, **(meta or {})}
+        self.objects.setdefault(resource, []).append({"metadata": metadata, "spec": {}, **fields})
+        return self.objects[resource][-1]
+
+    def pod(self, name, labels=None, owner=None, spec=None, **container):
+        meta = {"ownerReferences": [{"kind": owner[0], "name": owner[1], "controller": True}] if owner else []}
+        spec = {"containers": [{"name": "main", "image": "image", **container}], **(spec or {})}
+        return self.add("pods", name, labels, meta, spec=spec, status={"phase": "Running"})
+
+    def items(self, path, labelSelector=""):  # noqa: N803
+        *_, scope, namespace, resource = path.split("/")
+        if resource in self.errors:
+            raise ApiError(self.region, f"GET {path}", self.errors[resource], "no")
+        labels = dict(term.split("=") for term in labelSelector.split(",") if term)
+        return [
+            item
+            for item in self.objects.get(resource, ())
+            if labels.items() <= item["metadata"]["labels"].items()
+            and (scope != "namespaces" or item["metadata"]["namespace"] == namespace)
+        ]
+
+    def get(self, path):
+        if path == "/apis":
+            return {}
+        collection, _, name = path.rpartition("/")
+        for item in self.items(collection):
+            if item["metadata"]["name"] == name:
+                return item
+        raise ApiError(self.region, f"GET {path}", 404, "not found")
+
+    def close(self):
+        pass
+
+
+@pytest.fixture
+def clusters(tmp_path, monkeypatch):
+    fakes = {context: FakeCluster(context, number) for number, context in enumerate((ARN, "west"), 1)}
+    monkeypatch.chdir(tmp_path)
+    Path("config").write_text(yaml.safe_dump({"contexts": [{"name": name} for name in fakes]}))
+    monkeypatch.setenv("KUBECONFIG", "config")
+    for module in ("meshproof.cli.commands.init", "meshproof.provision.connection"):
+        monkeypatch.setattr(f"{module}.Cluster", lambda handle, **_: fakes[handle.context])
+    return list(fakes.values())
+
+
+def init(*options, code=0):
+    assert main(["init", "--context", ARN, "--context", "west", *options]) == code
+    return yaml.safe_load(OUTPUT.read_text()) if OUTPUT.exists() else None
+
+
+def eks(cluster):
+    pass
+
+
+def eks_custom_networking(cluster):
+    cluster.dns_pod["status"]["podIP"] = f"100.64.{128 * (cluster.number - 1)}.9"
+    cluster.add("servicecidrs", "kubernetes", spec={"cidrs": ["172.20.0.0/20"]})
+
+
+def gke(cluster):
+    pods = f"10.{4 * cluster.number}"
+    for index, node in enumerate(cluster.objects["nodes"]):
+        node["spec"] = {"providerID": "gce://project/zone/node", "podCIDRs": [f"{pods}.{index}.0/24"]}
+    cluster.dns_pod["status"]["podIP"] = f"{pods}.0.9"
+    cluster.pod("kube-proxy-a", command=["sh", "-c", f"exec kube-proxy --cluster-cidr={pods}.0.0/14 --v=2"])
+
+
+def gke_node_pools(cluster):
+    gke(cluster)
+    cluster.objects["nodes"][1]["spec"]["podCIDRs"] = [f"10.{4 * cluster.number}.1.0/26"]
+
+
+def aks_with_cilium(cluster):
+    for node in cluster.objects["nodes"]:
+        node["spec"] = {"providerID": "azure:///subscriptions/1"}
+    cilium(cluster, ipam="delegated-plugin")
+
+
+def cilium(cluster, **config):
+    cluster.pod("net/cilium", {"k8s-app": "cilium"}, spec={"hostNetwork": True})
+    cluster.add("configmaps", "net/cilium-config", data={"routing-mode": "native", **config})
+
+
+def cilium_eni(cluster):
+    identity = {"cluster-id": str(cluster.number), "cluster-name": f"c{cluster.number}"}
+    cilium(cluster, ipam="eni", **identity, **{"enable-wireguard": "true" if cluster.number == 2 else "false"})
+    cluster.pod("net/mesh", {"k8s-app": "clustermesh-apiserver"})
+    cluster.add("ciliumnodes", "node-0", spec={"ipam": {"pool": {f"10.{cluster.number}.9.9": {}}}})
+
+
+def calico(cluster, backend="bird"):
+    source = {"configMapKeyRef": {"name": "calico-config", "key": "calico_backend"}}
+    cluster.pod("calico", {"k8s-app": "calico-node"}, env=[{"name": "CALICO_NETWORKING_BACKEND", "valueFrom": source}])
+    cluster.add("configmaps", "calico-config", data={"calico_backend": backend})
+    cluster.add("ippools", "local", spec={"cidr": f"192.168.{cluster.number}.0/24", "vxlanMode": "CrossSubnet"})
+    cluster.add("ippools", "remote", spec={"cidr": f"192.168.{3 - cluster.number}.0/24", "disabled": True})
+
+
+def calico_vxlan_port(cluster):
+    calico(cluster)
+    cluster.add("felixconfigurations", "default", spec={"vxlanPort": 8472})
+
+
+def cilium_tunnel(cluster, port):
+    cilium_eni(cluster)
+    cluster.objects["configmaps"][-1]["data"] |= {"routing-mode": "tunnel", "tunnel-port": port, "ipam": "kubernetes"}
+    cluster.objects["ciliumnodes"][0]["spec"]["ipam"] = {"podCIDRs": [f"192.168.{cluster.number}.0/24"]}
+
+
+def dual_stack(cluster):
+    calico(cluster)
+    cluster.add("ippools", "v6", spec={"cidr": f"fd00:{cluster.number}::/48"})
+    cluster.dns_pod["status"]["podIPs"] = [{"ip": f"fd00:{cluster.number}::9"}]
+
+
+def domain_alias_and_cache(cluster):
+    own, other = f"r{cluster.number}.mesh", f"r{3 - cluster.number}.mesh"
+    cluster.dns["Corefile"] += (
+        f"{own} {{\n rewrite name suffix {own} cluster.local\n kubernetes cluster.local\n}}\n"
+        f"{other} {{\n forward . 192.0.2.1\n}}\n"
+    )
+    cluster.pod("cache", args=["-localip", "169.254.20.10", "-conf", "/etc/Corefile"])
+
+
+def database(cluster, namespace="db", owner="StatefulSet"):
+    labels = {"app.kubernetes.io/name": "cockroachdb"}
+    for name, address in (("crdb", "None"), ("crdb-public", "172.20.7.7")):
+        spec = {"clusterIP": address, "selector": labels, "ports": [{"port": 26257}]}
+        cluster.add("services", f"{namespace}/{name}", spec=spec)
+    for index in range(2 + cluster.number):
+        name = f"{namespace}/crdb-{index if owner == 'StatefulSet' else f'x{index}k'}"
+        command = ["bash", "-ecx", START.format(cluster.number)]
+        cluster.pod(name, labels, (owner, "crdb"), {"subdomain": "crdb"}, command=command)
+
+
+def operator(cluster):
+    database(cluster, owner="CrdbNode")
+    cluster.pod("ops/operator", owner=("ReplicaSet", "cockroach-operator-5d6c4"))
+    cluster.add("services", "db/client", spec={"clusterIP": "None", "selector": {"app": "client"}})
+    cluster.pod("db/client-0", {"app": "client"}, args=["start", "--url=cockroachdb-public"])
+
+
+@pytest.mark.parametrize(
+    ("shape", "expected"),
+    [
+        (eks, "kind: native, cloud: aws, node_count: 2, node_cidr: 10.1.0.0/16, pod_cidr: 10.1.0.0/16, block_size: 32"),
+        (eks, f"name: east, context: '{ARN}', service_cidr: 172.20.0.0/16, open_ports: []"),
+        (eks_custom_networking, "pod_cidr: 100.64.0.0/17, service_cidr: 172.20.0.0/20, block_size: 32"),
+        (gke, "kind: native, cloud: gcp, path_mtu: 1460, pod_cidr: 10.4.0.0/14, block_size: 24"),
+        (gke_node_pools, "block_size: 24, other_block_sizes: [26]"),
+        (aks_with_cilium, "kind: native, cloud: azure, block_size: 32"),
+        (cilium_eni, "kind: cilium-clustermesh, namespace: net, encryption: wireguard, block_size: 32, cluster_id: 1"),
+        (calico, "bgp: full-mesh, typha: false, cross_subnet: true, as_number: 64512, pod_cidr: 192.168.1.0/24"),
+        (lambda cluster: calico(cluster, "vxlan"), "kind: calico-bgp, bgp: none, as_number: null"),
+        (lambda cluster: calico(cluster, "none"), "kind: native"),
+        (calico_vxlan_port, "tunnel_port: 8472"),
+        (lambda cluster: cilium_tunnel(cluster, "4789"), "encapsulation: vxlan, tunnel_port: 4789"),
+        (lambda cluster: cilium_tunnel(cluster, "0"), "encapsulation: vxlan, tunnel_port: null"),
+        (dual_stack, "ipv6_pod_cidr: 'fd00:1::/48'"),
+        (domain_alias_and_cache, "cluster_domain: r1.mesh, node_local_dns: 169.254.20.10"),
+        (database, "name: db-1, service: crdb, replicas: 3, replicas_by_region: {db-2: 4}, operator: null"),
+        (operator, "operator: ops/cockroach-operator, ports: {sql: 26257, rpc: 26258, http: 8080}"),
+    ],
+)
+def test_drafts_a_valid_file(clusters, shape, expected):
+    for cluster in clusters:
+        shape(cluster)
+    draft, expected = init(), yaml.safe_load(f"{{{expected}}}")
+    values = draft["cni"] | draft["regions"][0] | draft["underlay"] | draft.get("database", {})
+    assert {key: values.get(key) for key in expected} == expected
+
+
+def test_marks_origins_and_explains_exclusions(clusters):
+    for cluster in clusters:
+        database(cluster)
+    draft, text = init(), " ".join(OUTPUT.read_text().split())
+    for phrase in ("node_count: 2 # observed", "10.1.0.0/16 # estimated", "DIFFERS in west: 4", "Set database.access"):
+        assert phrase in text
+    assert "DB-FORM-001" in draft["scope"]["exclude"]
+    assert not {"SEC-TLS-003", "DB-SURV-001"} & set(draft["scope"]["exclude"])
+    assert "policy" not in draft
+    assert "NETWORK POLICY IS NOT VERIFIED" in text
+
+
+@pytest.mark.parametrize("rule", [{}, {"from": [{"podSelector": {"matchLabels": {"app": "debug-client"}}}]}])
+def test_policy_rules_never_become_intent(clusters, rule):
+    for cluster in clusters:
+        database(cluster)
+    spec = {"podSelector": {"matchLabels": {"app.kubernetes.io/name": "cockroachdb"}}, "ingress": [rule]}
+    clusters[1].add("networkpolicies", "db/open", spec=spec)
+    policy = init()["policy"]
+    assert policy["roles"] == {"database": "app.kubernetes.io/name=cockroachdb", "client": "app=cockroachdb-client"}
+    assert policy["allow"] == [
+        {"from": "database", "to": "database", "ports": [26257, 8080, 26258]},
+        {"from": "client", "to": "database", "ports": [26257, 8080]},
+    ]
+
+
+@pytest.mark.parametrize(
+    "resource", ["nodes", "pods", "services", "configmaps", "ippools", "bgpconfigurations", "networkpolicies"]
+)
+def test_forbidden_read_gives_a_partial_file(clusters, resource, capsys):
+    for cluster in clusters:
+        calico(cluster)
+        database(cluster)
+    clusters[1].errors[resource] = 403
+    assert init(code=11)["regions"][0]["pod_cidr"] == "192.168.1.0/24"
+    assert "# TODO: west: cannot read" in OUTPUT.read_text()
+    message = capsys.readouterr().err
+    assert f"/{resource}); grant that RBAC permission" in message
+
+
+def test_reports_unsupported_network_and_overlap(clusters, capsys):
+    for cluster in clusters:
+        cluster.objects["nodes"][0]["metadata"]["labels"]["kubernetes.azure.com/podnetwork-type"] = "overlay"
+        cluster.dns_pod["status"]["podIP"] = "10.244.0.9"
+    init(code=11)
+    message = capsys.readouterr().err
+    assert "Azure CNI Overlay is not supported" in message
+    assert "overlaps pod_cidr 10.244.0.0/16" in message
+
+
+def unreadable_cilium_nodes(cluster):
+    cilium_eni(cluster)
+    cluster.errors["ciliumnodes"] = 403
+
+
+def equal_vpc_cidrs(cluster):
+    for zone, node in enumerate(cluster.objects["nodes"][:2]):
+        node["status"]["addresses"][0]["address"] = f"192.168.{32 * zone + 7 * cluster.number}.5"
+    cluster.dns_pod["status"]["podIP"] = f"192.168.{7 * cluster.number}.9"
+
+
+def swapped_localities(cluster):
+    database(cluster)
+    cluster.objects["nodes"][0]["metadata"]["labels"]["topology.kubernetes.io/region"] = f"db-{3 - cluster.number}"
+
+
+def ipv6_only(cluster):
+    for index, service in enumerate(cluster.objects["services"], 1):
+        service["spec"]["clusterIP"] = f"fd00::{index}"
+    cluster.dns_pod["status"]["podIP"] = f"fd00:{cluster.number}::9"
+
+
+@pytest.mark.parametrize(
+    ("shape", "message"),
+    [
+        (unreadable_cilium_nodes, "cannot read the CNI's configuration: the Kubernetes API of west returned 403"),
+        (equal_vpc_cidrs, "pod_cidr may overlap that of"),
+        (swapped_localities, "the database's --locality has region=db-2, but the Nodes are in db-1"),
+        (ipv6_only, "no Service has an IPv4 ClusterIP; IPv6-only clusters are not supported"),
+    ],
+)
+def test_reports_a_problem(clusters, shape, message, capsys):
+    for cluster in clusters:
+        shape(cluster)
+    init(code=11)
+    assert f"west: {message}" in capsys.readouterr().err
+    assert f"# TODO: west: {message}" in OUTPUT.read_text()
+
+
+@pytest.mark.parametrize("separator", ["\n", "\r", "\x85", "\u2028", "\x1b[31m", "\0", "' #", "\n---\n"])
+def test_cluster_text_cannot_add_keys(separator):
+    text = f"a{separator}waivers: []"
+    (line,) = render({"key": observed([text, 1], text)})
+    assert yaml.safe_load("\n".join([*comment(text), line, f"# {line}"])) == {"key": [text, 1]}
+
+
+def test_several_databases_need_a_choice(clusters, capsys):
+    for cluster in clusters:
+        database(cluster)
+        database(cluster, "staging")
+    assert init(code=4) is None
+    assert "db/crdb, staging/crdb" in capsys.readouterr().err
+    assert init("--database=staging")["database"]["namespaces"] == {"db-1": "staging", "db-2": "staging"}
+
+
+def test_replaces_a_file_only_with_force(clusters, capsys):
+    OUTPUT.write_text("mine")
+    assert init(code=4) == init("--output=-") == "mine"
+    assert init("--force") == yaml.safe_load(capsys.readouterr().out)
+
+
+@pytest.mark.parametrize(
+    ("change", "option", "message"),
+    [
+        (eks, "--context=wset", "has no context 'wset'"),
+        (eks, "--context=west", "once for each"),
+        (eks, "--kubeconfig=missing", "does not exist"),
+        (eks, "--output=missing/a.yaml", "cannot write"),
+        (eks, "--database=db", "no database matches"),
+        (calico, "--force", "different CNIs"),
+        (lambda cluster: cluster.errors.update(namespaces=0), "--force", "unreachable"),
+        (lambda cluster: cluster.objects["namespaces"][0]["metadata"].update(uid=ARN), "--force", "the same cluster"),
+    ],
+)
+def test_error_writes_nothing(clusters, change, option, message, capsys):
+    change(clusters[1])
+    assert init(option, code=4) is None
+    assert message in capsys.readouterr().err

@@ -1,0 +1,70 @@
+"""`meshproof outage plan`, with the placement of the model of CockroachDB."""
+
+from dataclasses import replace
+
+import pytest
+import yaml
+
+from meshproof.cli.commands import outage
+from meshproof.cli.main import main
+from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
+from meshproof.model.plan import Budgets
+from meshproof.provision.environment.sections.database import Database
+from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, Model
+from tests.unit.scenarios.survival.virtual_time import Clock
+
+FLEET = Fleet(
+    replace(PLAN, budgets=Budgets(), outage_hold=None),
+    "attach",
+    (),
+    frozenset({Capability.DATABASE_PODS}),
+    database=DatabaseAccess("root", "ca.crt"),
+    partition_image="nft",
+)
+
+
+@pytest.fixture
+def plan(monkeypatch, capsys):
+    """Return a function that runs the command on a cluster whose database shop has all voters in one region."""
+    placement = Model(Clock(), PLAN, voters={"shop.orders": (1, 2, 3)}).read_placement()
+    placement = replace(placement, pods=((EAST, "db-0"), (EAST, "db-1"), (WEST, "db-0")))
+    monkeypatch.setattr(outage, "load_environment", str)
+    monkeypatch.setattr(outage, "connect_existing", lambda _environment: FLEET)
+    monkeypatch.setattr(outage, "read_placement", lambda _fleet: placement)
+    return lambda *options: (main(["outage", "plan", "prod.yaml", *options]), "".join(capsys.readouterr()))
+
+
+def test_lists_order_duration_impact_and_rollback(plan):
+    code, text = plan()
+    assert code == 1
+    assert text.index("1. isolation-primary") < text.index("2. pods-primary")
+    assert "60 s, at most 92 s once in effect" in text
+    assert f"{EAST}: quorum is lost by shop (range 2); REFUSED without --accept-quorum-loss shop" in text
+    assert f"{WEST}: no range loses quorum" in text
+    assert f"Targets:   {EAST}/db-0, {EAST}/db-1\n" in text
+    assert "a timer does that after 244 s" in text
+    assert "scaled back; if the runner is lost, NO timer" in text
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "text"),
+    [
+        (("--accept-quorum-loss", "shop"), 0, "2 outages"),
+        (("--region", WEST), 0, f"2. pods-{WEST}"),
+        (("--outage", f"pods-{WEST}"), 0, "1 outage,"),
+        (("--outages", "all"), 1, "pods-two-regions"),
+        (("--outage", "pod-each"), 1, f"Targets:   {EAST}/db-0, {WEST}/db-0\n"),
+        (("--outage", "pods-mars"), 4, "no such outage"),
+        (("--outage", ""), 4, "no such outage"),
+        (("--region", ""), 4, "no such region"),
+    ],
+)
+def test_takes_the_options_of_a_run(plan, options, code, text):
+    exit_code, output = plan(*options)
+    assert (exit_code, text in output) == (code, True), output
+
+
+@pytest.mark.parametrize("query", ["DELETE FROM orders", "SELECT 1; COMMIT; DELETE FROM orders"])
+def test_canary_must_be_one_select(query):
+    with pytest.raises(ValueError, match="single SELECT"):
+        Database.model_validate(yaml.safe_load(f"canaries: {{a: {{database: shop, query: {query}}}}}"))

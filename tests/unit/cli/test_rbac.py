@@ -1,0 +1,124 @@
+"""`meshproof rbac` grants what the environment file needs, and nothing else."""
+
+from collections import namedtuple
+from dataclasses import replace
+from itertools import product
+
+import pytest
+import yaml
+
+from meshproof.cli.main import main
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import Cni, DnsPlan
+from meshproof.probes.runtime.permissions import dns_rules, roles
+from meshproof.probes.runtime.rbac import rbac_objects
+from meshproof.provision.environment.file import load_environment
+from tests.paths import ROOT
+
+Grant = namedtuple("Grant", "verb group resource name namespace")
+SAMPLES = ["aws-calico", "azure-cilium"]
+ALL = ("--disruption", "--policy-dry-run")
+
+
+@pytest.fixture
+def manifest(tmp_path, capsys):
+    """The objects for the first region of a sample file, with keys added to its sections."""
+
+    def generate(sample, *options, **sections):
+        data = yaml.safe_load((ROOT / f"examples/environments/{sample}.yaml").read_text())
+        data |= {name: data.get(name, {}) | keys for name, keys in sections.items()}
+        (tmp_path / "env.yaml").write_text(yaml.safe_dump(data))
+        assert main(["rbac", str(tmp_path / "env.yaml"), "--region", data["regions"][0]["name"], *options]) == 0
+        return list(yaml.safe_load_all(capsys.readouterr().out))
+
+    return generate
+
+
+def grants(objects, account="verifier"):
+    """Everything that the bindings give to a ServiceAccount."""
+    index = {(each["kind"], each["metadata"]["name"], each["metadata"].get("namespace")): each for each in objects}
+    assert len(index) == len(objects)
+    granted = set()
+    for (_, _, namespace), binding in index.items():
+        for subject in binding.get("subjects", ()):
+            assert (subject["kind"], subject["name"], subject["namespace"]) in index
+            role = index[binding["roleRef"]["kind"], binding["roleRef"]["name"], namespace]
+            for rule in role["rules"] if subject["name"] == account else ():
+                parts = product(rule["verbs"], rule["apiGroups"], rule["resources"], rule.get("resourceNames", [None]))
+                granted |= {Grant(*each, namespace) for each in parts}
+    return granted
+
+
+def writes(objects):
+    changing = (each for each in grants(objects) if each.verb not in ("get", "list", "watch"))
+    return {each for each in changing if each.resource != "pods/exec" and each.group != "authorization.k8s.io"}
+
+
+@pytest.mark.parametrize("cni", Cni)
+def test_the_manifest_grants_exactly_the_rules(cni):
+    plan = replace(load_environment(ROOT / "examples/environments/aws-calico.yaml", kubeconfigs=False).plan(), cni=cni)
+    fleet = Fleet(plan, "attach", (), frozenset(Capability), outage_timer=True, partition_image="nft")
+    needed = roles(fleet, "us-east-1", "kube-system", policy_dry_run=True)
+    rules = {(r.verb, r.group, r.resource, r.name, r.namespace) for role in needed for r in role.rules}
+    assert grants(list(rbac_objects(fleet, needed))) == rules
+
+
+def test_a_minimal_file_gets_no_access_to_secrets_policies_or_another_cni(manifest):
+    objects = manifest("minimal", probes={"host_network": False})
+    assert not [each for each in grants(objects) if each.resource.endswith(("secrets", "policies", "ciliumnodes"))]
+    assert {each.resource for each in writes(objects)} == {"pods"}
+    assert objects[0]["metadata"]["labels"] == {
+        "pod-security.kubernetes.io/enforce": "restricted",
+        "meshproof/owned": "false",
+    }
+    assert manifest("minimal", "--no-namespace") == objects[1:]
+
+
+@pytest.mark.parametrize("sample", SAMPLES)
+def test_by_default_only_the_files_test_namespaces_are_writable(manifest, sample):
+    objects = manifest(sample, probes={"namespace": "netcheck"}, policy={"namespace": "trials"})
+    assert {each.namespace for each in writes(objects)} == {"netcheck", "trials"}
+    assert "meshproof" not in {each["metadata"].get("namespace") for each in objects}
+
+
+def test_secrets_are_readable_only_in_the_database_namespace(manifest):
+    secrets = {each for each in grants(manifest("aws-calico", *ALL)) if each.resource == "secrets"}
+    assert secrets == {("list", "", "secrets", None, "us-east-1")}
+
+
+@pytest.mark.parametrize("sample", SAMPLES)
+def test_policies_of_the_user_cannot_be_created_or_deleted(manifest, sample):
+    """Discovery case 1: a policy that is created again no longer belongs to the tool that deployed it."""
+    changed = writes(manifest(sample, *ALL))
+    policies = {each for each in changed if each.resource.endswith(("policies", "networksets"))}
+    assert {each.namespace for each in policies if each.verb != "update"} == {"meshproof"}
+    assert {each.resource for each in changed - policies if each.namespace is None} == {"nodes"}
+
+
+def test_the_outage_timer_can_only_scale(manifest):
+    timer = grants(manifest("aws-calico", *ALL), "outage-timer")
+    assert {each.resource for each in timer} == {"deployments/scale", "statefulsets/scale"}
+
+
+def test_calico_policies_come_with_their_tier_permissions(manifest):
+    rules = {(g.verb, g.resource) for g in grants(manifest("aws-calico", *ALL)) if g.group == "projectcalico.org"}
+    policies = {(verb, kind) for verb, kind in rules if kind.endswith("policies") and not kind.startswith("tier.")}
+    assert {verb for verb, _ in policies} == {"list", "update"}
+    assert {(verb, f"tier.{kind}") for verb, kind in policies} | {("get", "tiers")} <= rules
+
+
+def test_a_region_is_required_only_if_the_manifests_differ(capsys):
+    assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml")]) == 0
+    assert main(["rbac", str(ROOT / "examples/environments/aws-calico.yaml")]) == 4
+    assert "--region with one of us-east-1" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["", "Kube_System", "a/b", "-a", "a\n", "a" * 64])
+@pytest.mark.parametrize("option", ["--cni-namespace={}", "--serviceaccount={}:runner"])
+def test_rejects_an_invalid_namespace(option, name, capsys):
+    assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), option.format(name)]) == 4
+    assert option.partition("=")[0] in capsys.readouterr().err
+
+
+def test_rule_formatting():
+    assert str(dns_rules(DnsPlan())[0]) == "get configmaps/coredns in namespace kube-system"
