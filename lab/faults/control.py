@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 from collections.abc import Callable, Sequence
 from datetime import timedelta
@@ -11,10 +10,10 @@ from pathlib import Path
 from textwrap import shorten
 from typing import Any
 
-from kubernetes import client, config
 from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_fixed
 from urllib3.exceptions import HTTPError
 
+from meshproof.kube.transport import Transport
 from meshproof.lab import state
 from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.faults.model import CommandOutput, FaultError
@@ -50,7 +49,7 @@ class LabControl:
         self._lab = state.find_lab(name)
         self._entry = LabAccess(self._lab)
         # Cached per instance: a later lab of the same name has the same kubeconfig path but different ports.
-        self._clients: dict[str, client.ApiClient] = {}
+        self._clients: dict[str, Transport] = {}
 
     @property
     def folder(self) -> LabFolder:
@@ -77,16 +76,11 @@ class LabControl:
 
     def get(self, region: str, path: str) -> dict[str, Any] | None:
         """Return the object at an API path, or None if it does not exist."""
-        try:
-            return self._call(region, "GET", path)
-        except client.ApiException as error:
-            if error.status == HTTPStatus.NOT_FOUND:
-                return None
-            raise FaultError(f"{region}: GET {path}: {error.reason} {error.body}") from error
+        return self._call(region, "GET", path, tolerated=HTTPStatus.NOT_FOUND)
 
     def create(self, region: str, path: str, manifest: dict[str, Any]) -> None:
         """Create an object; a `status` in the manifest is written to its status subresource."""
-        self._write(region, "POST", path, manifest)
+        self._call(region, "POST", path, manifest)
         if "status" in manifest:
             self.patch(region, f"{path}/{manifest['metadata']['name']}/status", {"status": manifest["status"]})
 
@@ -97,19 +91,14 @@ class LabControl:
             # Custom resources take no unconditional update.
             current = (self.get(region, path) or {}).get("metadata", {})
             identity = {key: current[key] for key in ("resourceVersion", "uid", "managedFields") if key in current}
-            try:
-                self._call(region, "PUT", path, {**manifest, "metadata": manifest["metadata"] | identity})
-            except client.ApiException as error:
-                if error.status != HTTPStatus.CONFLICT:
-                    raise FaultError(f"{region}: PUT {path}: {error.reason} {error.body}") from error
-                return False
-            return True
+            body = {**manifest, "metadata": manifest["metadata"] | identity}
+            return self._call(region, "PUT", path, body, tolerated=HTTPStatus.CONFLICT) is not None
 
         wait_for(attempt, COMMAND_TIMEOUT, f"an update of {path} in {region} without a conflict")
 
     def patch(self, region: str, path: str, patch: dict[str, Any]) -> None:
         """Apply a JSON merge patch."""
-        self._write(region, "PATCH", path, patch, content_type="application/merge-patch+json")
+        self._call(region, "PATCH", path, patch)
 
     def delete(self, region: str, path: str) -> None:
         """Delete an object without a grace period, and wait for its finalizers. Ignores 404."""
@@ -118,11 +107,7 @@ class LabControl:
             return str(current["metadata"]["uid"]) if (current := self.get(region, path)) else None
 
         if deleted := uid():
-            try:
-                self._call(region, "DELETE", path, {"gracePeriodSeconds": 0})
-            except client.ApiException as error:
-                if error.status != HTTPStatus.NOT_FOUND:
-                    raise FaultError(f"{region}: DELETE {path}: {error.reason} {error.body}") from error
+            self._call(region, "DELETE", path, {"gracePeriodSeconds": 0}, tolerated=HTTPStatus.NOT_FOUND)
             wait_for(lambda: uid() != deleted, COMMAND_TIMEOUT, f"the deletion of {path} in {region}")
 
     def wait_healthy(self, timeout: timedelta) -> None:
@@ -139,44 +124,21 @@ class LabControl:
         # Let the child's timeout expire first, because its error names the failing check.
         _run_command(command, "lab readiness check", None, check=True, timeout=2 * timeout)
 
-    def _write(
-        self, region: str, method: str, path: str, body: dict[str, Any], content_type: str = "application/json"
-    ) -> None:
-        try:
-            self._call(region, method, path, body, content_type)
-        except client.ApiException as error:
-            raise FaultError(f"{region}: {method} {path}: {error.reason} {error.body}") from error
-
     def _call(
-        self,
-        region: str,
-        method: str,
-        path: str,
-        body: dict[str, Any] | None = None,
-        content_type: str = "application/json",
-    ) -> dict[str, Any]:
+        self, region: str, method: str, path: str, body: object = None, tolerated: HTTPStatus | None = None
+    ) -> dict[str, Any] | None:
+        """Return the response to one request, or None if it has the `tolerated` status."""
+        if region not in self._clients:
+            self._clients[region] = Transport(str(self.folder.admin_kubeconfig), region)
         try:
-            response = self._client(region).call_api(
-                path,
-                method,
-                header_params={"Accept": "application/json", "Content-Type": content_type},
-                body=body,
-                auth_settings=["BearerToken"],
-                _preload_content=False,
-                _return_http_data_only=True,
-                _request_timeout=COMMAND_TIMEOUT.seconds,
-            )
-            document: dict[str, Any] = json.loads(response.data)
+            response = self._clients[region].request(method, path, body=body, timeout=COMMAND_TIMEOUT.seconds)
         except HTTPError as error:
             raise FaultError(f"{region}: {method} {path}: {error}") from error
-        return document
-
-    def _client(self, region: str) -> client.ApiClient:
-        if region not in self._clients:
-            settings = client.Configuration()
-            config.load_kube_config(str(self.folder.admin_kubeconfig), context=region, client_configuration=settings)
-            self._clients[region] = client.ApiClient(settings)
-        return self._clients[region]
+        if response.status == tolerated:
+            return None
+        if response.status >= HTTPStatus.MULTIPLE_CHOICES:
+            raise FaultError(f"{region}: {method} {path}: {response.reason} {response.data.decode()}")
+        return dict(response.json())
 
 
 def _run_command(
