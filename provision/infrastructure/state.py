@@ -66,7 +66,7 @@ class NodeAccess:
 
 
 class StateDirectory:
-    """`examples/environments/NAME` in $MESHPROOF_HOME or the XDG state directory, private to the user."""
+    """`environments/NAME` in $MESHPROOF_HOME or the XDG state directory, private to the user."""
 
     def __init__(self, environment: str) -> None:
         self.path = state_home().absolute() / "environments" / environment

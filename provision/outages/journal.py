@@ -220,7 +220,7 @@ def journals() -> Iterator[tuple[str, Journal]]:
 
 
 def _state_directories() -> list[Path]:
-    return [*sorted(labs_root().glob("*/")), *sorted(state_home().glob("examples/environments/*/"))]
+    return [*sorted(labs_root().glob("*/")), *sorted(state_home().glob("environments/*/"))]
 
 
 def _root() -> Path:
