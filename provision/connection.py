@@ -20,7 +20,7 @@ def connected(handle: ClusterHandle, error_type: type[ProvisionError] = Unreacha
         with closing(Cluster(handle)) as cluster:
             yield cluster
     except KubeconfigError as error:
-        remedy = "correct that setting; docs/guides/attach.md lists what is supported in a kubeconfig"
+        remedy = 'correct that setting; "Verify existing clusters" in the manual lists what is supported'
         raise error_type(str(error), remedy=remedy) from None
     except ApiError as error:
         what, cause, remedy = _explain(error, handle)

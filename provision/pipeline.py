@@ -55,7 +55,7 @@ class Pipeline:
             raise ProvisionError(
                 f"provider {environment.provider.kind} has nothing to provision from a file",
                 where=environment.name,
-                expected="provider.kind aws, azure or ssh; see examples/environments/provision-*.yaml",
+                expected='provider.kind aws, azure or ssh; see "Provision clusters" in the manual',
             )
         self.environment = environment
         self.settings = environment.provider
@@ -239,5 +239,5 @@ def _require_tools(tools: Iterable[str]) -> None:
     if missing := [tool for tool in dict.fromkeys(tools) if not shutil.which(tool)]:
         raise ProvisionError(
             f"{', '.join(missing)} not found on the PATH; nothing was changed",
-            remedy="install the prerequisites that docs/guides/provisioning.md lists",
+            remedy='install the prerequisites that "Provision clusters" in the manual lists',
         )

@@ -125,7 +125,7 @@ def resolve_environment(spec: str) -> Environment:
             f"no such file{did_you_mean(spec, known)}",
             where=f"--env {spec}",
             expected="an environment file, lab, or lab:PROFILE",
-            remedy="docs/reference/environment.md explains the file; examples/environments/ holds samples to copy",
+            remedy="correct the path, or draft a file with `meshproof init`",
         )
     return load_environment(path)
 

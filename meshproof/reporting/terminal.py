@@ -93,7 +93,7 @@ def _print_gate(terminal: Terminal, gate: Gate) -> None:
     for reason, ids in untested.items():
         terminal.write_line(f"in scope but not tested: {format_list(ids)} ({reason})", yellow=True)
     if untested:
-        terminal.write_line("  remedy    enable them, or list them in scope.exclude (docs/reference/gate.md)")
+        terminal.write_line("  remedy    enable them, or list them in scope.exclude")
     for waiver in gate.waiver_data:
         terminal.write_line(f"waiver {WAIVER_LINE.format(**waiver)}", red=waiver["status"] == "expired")
 

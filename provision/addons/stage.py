@@ -102,7 +102,7 @@ def install_addons(
     check_addons(environment)
     if missing := [tool for tool in required_tools(environment) if not shutil.which(tool)]:
         raise ProvisionError(
-            f"not found on PATH: {', '.join(missing)}", remedy="install it; see docs/reference/addons.md"
+            f"not found on PATH: {', '.join(missing)}", remedy='install it; see "Add-ons" in the manual'
         )
     plan, selected = environment.plan(), selected_addons(environment)
     handles = {handle.region: handle for handle in clusters}

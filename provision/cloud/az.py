@@ -22,7 +22,7 @@ _ADVICE = {
         "the Azure credentials are missing, invalid or expired",
         "run `az login`, then run the command again",
     ),
-    "AuthorizationFailed": ("permission denied", "assign the roles in docs/reference/permissions/"),
+    "AuthorizationFailed": ("permission denied", 'assign the roles of "Provision clusters" in the manual'),
     "SkuNotAvailable|AllocationFailed": (
         "Azure has no capacity for this VM size in this region",
         "try again later, or change provider.machine_type",

@@ -46,7 +46,7 @@ _ADVICE = {
     ),
     "UnauthorizedOperation|AccessDenied.*": (
         "permission denied",
-        "attach the IAM policies in docs/reference/permissions/",
+        'attach the IAM policies of "Provision clusters" in the manual',
     ),
     "InsufficientInstanceCapacity|Unsupported": (
         "AWS has no capacity for this instance type in this zone",

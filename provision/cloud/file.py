@@ -35,7 +35,7 @@ def generate_cloud_file(environment: Environment, saved: Mapping[str, Path]) -> 
         raise ProvisionError(
             f"the cloud of {environment.name} cannot be queried",
             expected="underlay.cloud to be aws or azure",
-            remedy="write the file by hand, as docs/guides/cloud-facts.md explains",
+            remedy='write the file by hand; see "Verify the cloud network" in the manual',
         )
     if not saved:
         return _serialize(query_cloud(environment.cloud, regions))

@@ -13,7 +13,7 @@ from meshproof.provision.environment.errors import EnvironmentFileError, Problem
 from meshproof.provision.environment.sections.cloud import CloudFactsFile
 from meshproof.provision.environment.yaml_document import read_yaml
 
-SAMPLE = "networks: with the VPCs of all regions; docs/guides/cloud-facts.md has an example"
+SAMPLE = 'networks: with the VPCs of all regions; "Verify the cloud network" in the manual has an example'
 
 
 def read_cloud_file(path: Path, regions: Collection[str]) -> CloudNetworks:
@@ -33,7 +33,7 @@ def read_cloud_file(path: Path, regions: Collection[str]) -> CloudNetworks:
         raise EnvironmentFileError(
             path,
             [replace(problem, line=document.line(problem.location)) for problem in problems],
-            guide="docs/guides/cloud-facts.md",
+            guide='"Verify the cloud network" in the manual',
         )
     return TypeAdapter(CloudNetworks).validate_python(facts.model_dump())
 

@@ -69,7 +69,7 @@ class EnvironmentFileError(ProvisionError):
     """
 
     def __init__(
-        self, path: Path, problems: Iterable[Problem], *, guide: str = "docs/reference/environment.md"
+        self, path: Path, problems: Iterable[Problem], *, guide: str = '"Environment file" in the manual'
     ) -> None:
         self.path = path
         self.guide = guide
@@ -129,7 +129,7 @@ def _describe(error: ErrorDetails, location: Location, model: type[BaseModel]) -
         case "union_tag_not_found":
             return "has no kind", f"kind: {' or kind: '.join(PROVIDER_KINDS)}"
         case _:
-            return _TYPE_ERRORS.get(kind, (error["msg"], "see docs/reference/environment.md"))
+            return _TYPE_ERRORS.get(kind, (error["msg"], 'see "Environment file" in the manual'))
 
 
 _TYPE_ERRORS = {

@@ -13,7 +13,7 @@ import yaml
 from meshproof.provision.environment.errors import EnvironmentFileError, Location, Problem, format_value
 
 MERGE_KEY = "<<"
-SAMPLE = "name:, cni: and regions:; examples/environments/ has samples"
+SAMPLE = "name:, cni: and regions:; `meshproof init` drafts a file"
 
 _SECRET_KEY = re.compile(
     r"^(.*[-_])?(token|password|passwd|passphrase|secret|secret[-_]?key|access[-_]?key|api[-_]?key|private[-_]?key"

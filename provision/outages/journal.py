@@ -86,7 +86,7 @@ class Journal:
                 where=str(self.path),
                 observed=f"{type(error).__name__}: {error}",
                 cause="it was edited, or written by another version of this project",
-                remedy="restore the environment by hand (docs/guides/outages.md describes each outage), then delete "
+                remedy='restore the environment by hand (see "Inject outages" in the manual), then delete '
                 "the file; for a lab, run `meshproof lab down`",
             ) from None
 

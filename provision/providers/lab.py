@@ -255,7 +255,7 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
         raise ProvisionError(
             "this lab has no CockroachDB images",
             where=f"{environment.name}: database.engine",
-            remedy=f"set ${IMAGES_VARIABLE} (docs/guides/lab.md), or use the engine {POSTGRESQL}",
+            remedy=f'set ${IMAGES_VARIABLE} (see "Use the lab" in the manual), or use the engine {POSTGRESQL}',
         )
     return select_cni(topology)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import shutil
 import sys
@@ -73,3 +74,18 @@ def test_contributing_example(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -
         nodes = tuple(Node("east", "node", None, True, (("kubernetes.io/hostname", name),)) for name in labels)
         example.test_hostname_labels_are_unique(SimpleNamespace(inventory=Inventory(nodes, (), ())), verdicts.append)
     assert [verdict.outcome for verdict in verdicts] == [Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE]
+
+
+def test_messages_name_pages_of_the_manual_and_no_files_that_the_wheel_lacks():
+    titles = {page.read_text().partition("\n")[0].removeprefix("# ") for page in ROOT.glob("docs/**/*.md")}
+    wrong = []
+    for package in ("meshproof", "fixtures", "probes", "provision", "suites", "lab"):
+        for path in set((ROOT / package).rglob("*.py")) - set(ROOT.glob("lab/tools/**/*.py")):
+            if not re.search(r"docs/|examples/|in the manual", source := path.read_text()):
+                continue
+            nodes = list(ast.walk(ast.parse(source)))
+            docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+            for text in (str(x.value) for x in nodes if isinstance(x, ast.Constant) and x not in docstrings):
+                wrong += re.findall(r"(?<![\w/])(?:docs|examples)/(?!\S*schema\.json)\S*", text)
+                wrong += set(re.findall(r'"([^"]+)" in the manual', text)) - titles
+    assert wrong == []

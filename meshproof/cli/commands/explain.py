@@ -15,16 +15,20 @@ def _complete(_context: click.Context, _parameter: click.Parameter, prefix: str)
 
 
 @click.command()
-@click.argument("name", required=False, metavar="[ID|AREA]", shell_complete=_complete)
-def explain(name: str | None) -> None:
+@click.argument("words", nargs=-1, metavar="[ID|AREA|WORD...]", shell_complete=_complete)
+def explain(words: tuple[str, ...]) -> None:
     """Show how a requirement (NET-ADDR-003) is verified and what to do if it is violated.
 
-    With an area (NET-ADDR) or no argument, list the requirements.
+    With an area (NET-ADDR), words of a title (bgp) or no argument, list the requirements.
     """
+    catalogue = load_catalogue()
     try:
-        selected = load_catalogue().select([name.upper()] if name else [])
+        selected = catalogue.select(word.upper() for word in words)
     except CatalogueError as error:
-        raise click.UsageError(str(error)) from error
+        wanted = " ".join(words).lower().split()
+        selected = tuple(each for each in catalogue.requirements if all(x in each.title.lower() for x in wanted))
+        if not selected:
+            raise click.UsageError(f"no title matches, and {error}") from error
     if len(selected) > 1:
         click.echo("\n".join(f"{each.id:<14} {each.title}" for each in selected))
     elif sys.stdout.isatty():

@@ -35,7 +35,7 @@ _CONTEXT_PREFIX = re.compile(r"^(arn:.*:cluster/|gke_.*_|.*@)")
 
 _HEADER = """\
 # Drafted by `meshproof init`. A run treats this file as the design, so a misconfiguration that was copied here passes.
-# Compare each value with your design. docs/reference/environment.md describes all keys.
+# Compare each value with your design. "Environment file" in the manual describes all keys.
 #   observed   read from the clusters
 #   estimated  not exposed by the Kubernetes API; replace it with the real value
 #   assumed    a default that does not come from the clusters"""
@@ -56,11 +56,11 @@ _POLICY = (
 )
 _NO_POLICY = (
     "NETWORK POLICY IS NOT VERIFIED: no policy that selects the database pods was found. See "
-    "docs/reference/areas/policy.md, then uncomment this section."
+    '"Network policy" in the manual, then uncomment this section.'
 )
 _SCOPE = "These requirements may remain unverified. Reports list them, and a violation still fails the run."
 _OPT_INS = """\
-# Each of these enables more checks. See docs/guides/attach.md.
+# Each of these enables more checks. See "Verify existing clusters" in the manual.
 # ssh: {user: ubuntu, identity_file: ~/.ssh/mesh}
 # egress: {address: 198.51.100.10, port: 80}
 # outside: {command: [ssh, probe@vantage.example.net]}

@@ -158,7 +158,7 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
         return Verdict(Outcome.NOT_TESTED, "", "needs --outages all", opt_in=True, needs_all_outages=True)
     partitions = covered(PARTITION_MODES, all_outages=True)
     step = "outages.partition_image" if partitions else "an outage mode that this environment lacks"
-    return not_tested("", f"needs {step} (docs/guides/outages.md)", opt_in=True)
+    return not_tested("", f"needs {step}", opt_in=True)
 
 
 def failed_outage(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:

@@ -67,6 +67,8 @@ def test_run_replaces_itself_with_pytest(environment, monkeypatch):
         (["heal", MINIMAL], 0, "minimal: no outage"),
         (["explain", "net-addr-003"], 0, "# NET-ADDR-003"),
         (["explain", "NET-ADDR"], 0, "NET-ADDR-002"),
+        (["explain", "bgp"], 0, "NET-ROUTE-"),
+        (["explain", "ipam", "ROUTE"], 0, "NET-ROUTE-008"),
         (["explain", "NET-ADR-003"], 4, "did you mean"),
         (["explain", "net-dns-1"], 4, "did you mean 'NET-DNS-001'"),
         (["heal", "--list"], 0, "no outage"),
