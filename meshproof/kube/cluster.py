@@ -14,7 +14,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any, TypeAlias
 
-from urllib3 import BaseHTTPResponse, Timeout
+from urllib3 import BaseHTTPResponse
 from urllib3.exceptions import HTTPError, ProtocolError, ReadTimeoutError, SSLError
 
 from meshproof.kube.errors import (
@@ -192,7 +192,7 @@ class Cluster:
     ) -> BaseHTTPResponse:
         """Send one request. The body of a successful response that streams for some seconds is left unread."""
         seconds = self.policy.timeout.total_seconds()
-        timeout = Timeout(connect=seconds / 3, total=seconds + stream_for)
+        timeout = seconds / 3, seconds + stream_for
         with self._api_errors(f"{method} {path}"):
             response = self._transport.request(method, path, query, body, timeout=timeout, stream=bool(stream_for))
             if response.status >= HTTPStatus.MULTIPLE_CHOICES:

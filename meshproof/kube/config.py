@@ -1,5 +1,6 @@
-"""Read and merge kubeconfig files (https://kubernetes.io/docs/reference/config-api/kubeconfig.v1/).
+"""Validate the kubeconfig files that the `kubernetes` package has read and merged.
 
+See https://kubernetes.io/docs/reference/config-api/kubeconfig.v1/.
 Errors name the setting and never quote the file: the line that does not parse may hold a token.
 """
 
@@ -7,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import os
+from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
@@ -16,6 +18,8 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationErr
 
 from meshproof.kube.errors import KubeconfigError
 from meshproof.kube.redaction import register
+
+SECTIONS = ("cluster", "user", "context")
 
 
 def _resolved(path: str, info: ValidationInfo) -> str:
@@ -180,35 +184,46 @@ def read_kubeconfig(path: str | Path) -> Kubeconfig:
     Raises:
         KubeconfigError: the message continues a sentence that begins with the path.
     """
+    from kubernetes.config.kube_config import KubeConfigMerger  # slow to import, and replays do not need it
+
     names = dict.fromkeys((str(path), *str(path).split(os.pathsep)))
     files = [Path(name).absolute() for name in map(os.path.expanduser, names) if os.access(name, os.F_OK)]
     if not files:
         raise KubeconfigError("cannot be read: it does not exist")
-    merged = Kubeconfig(str(path), {key: entry for file in files[::-1] for key, entry in _entries(file).items()})
+    merger = KubeConfigMerger("")
+    for file in files:
+        _merge(merger, file)
+    entries = {
+        (section, str(item["name"])): (item.value.get(section) or {}, Path(item.path).parent)
+        for section in SECTIONS
+        for item in (merger.config.value[f"{section}s"] if merger.config else ())
+    }
+    merged = Kubeconfig(str(path), entries)
     if not merged.contexts:
         raise KubeconfigError("has no contexts")
     return merged
 
 
-def _entries(file: Path) -> dict[tuple[str, str], tuple[Any, Path]]:
+def _merge(merger: Any, file: Path) -> None:
+    """Add a file to a `KubeConfigMerger`. As in kubectl, it may be empty, but must not use a name twice."""
+    from kubernetes.config import ConfigException
+
     try:
-        document = yaml.safe_load(file.read_bytes()) or {}
+        merger.load_config(str(file))
+        for section in SECTIONS:
+            names = Counter(str(item["name"]) for item in merger.config_files[str(file)].get(f"{section}s") or ())
+            if repeated := [name for name, count in names.items() if count > 1]:
+                raise KubeconfigError(f"has two {section}s named {repeated[0]!r}")
+    except ConfigException:
+        if yaml.safe_load(file.read_bytes()) is not None:
+            raise KubeconfigError("is not a kubeconfig") from None
     except OSError as error:
         raise KubeconfigError(f"cannot be read: {error.strerror}") from None
     except (yaml.YAMLError, ValueError) as error:
         mark = getattr(error, "problem_mark", None)
         raise KubeconfigError("is not YAML" + (f" ({file.name}, line {mark.line + 1})" if mark else "")) from None
-    entries = {}
-    try:
-        for section in ("cluster", "user", "context"):
-            for item in document.get(f"{section}s") or ():
-                key = section, str(item["name"])
-                if key in entries:
-                    raise KubeconfigError(f"has two {section}s named {key[1]!r}")
-                entries[key] = item.get(section) or {}, file.parent
     except (AttributeError, TypeError, KeyError):
         raise KubeconfigError("is not a kubeconfig") from None
-    return entries
 
 
 def file_or_data(setting: str, path: str, data: str = "") -> str:

@@ -1,5 +1,7 @@
 """The current credential of a kubeconfig user: static, from files that are rotated, or from an exec plugin.
 
+The `kubernetes` package would run a plugin without a timeout, log its output and continue anonymously if it fails.
+It renews neither token files nor certificates.
 See https://kubernetes.io/docs/reference/access-authn-authz/authentication/.
 """
 
@@ -37,13 +39,15 @@ class Credential:
     """The credentials for one request.
 
     Attributes:
-        authorization: value of the Authorization header; "" for none.
+        token: a bearer token; "" for none.
+        login: user name and password for HTTP Basic authentication.
         key_pair: client certificate and private key as PEM; "" for none.
         expires: when the exec plugin must run again; None if valid until the server rejects it.
     """
 
-    authorization: str = ""
+    token: str = ""
     key_pair: str = ""
+    login: tuple[str, str] | None = None
     expires: datetime | None = None
 
 
@@ -87,10 +91,10 @@ class CredentialSource:
             file_or_data("client-key", user.client_key, user.client_key_data),
         )
         if user.username:
-            return Credential(basic_authorization(user.username, user.password), key_pair)
+            return Credential(key_pair=key_pair, login=(user.username, user.password))
         if user.token_file:
             self._read_token_file()
-        return Credential(_bearer(self._token), key_pair)
+        return Credential(_checked_token(self._token), key_pair)
 
     def _read_token_file(self) -> None:
         """Keep the last token while the file is missing or empty: it is being replaced."""
@@ -101,11 +105,6 @@ class CredentialSource:
                 raise
         if not self._token:
             raise KubeconfigError("the file that tokenFile names is empty")
-
-
-def basic_authorization(username: str, password: str) -> str:
-    """Return the Authorization header value for HTTP Basic authentication (RFC 7617)."""
-    return "Basic " + register(b64encode(f"{username}:{password}".encode()).decode())
 
 
 def impersonation_headers(user: UserSettings) -> list[tuple[str, str]]:
@@ -128,10 +127,10 @@ def impersonation_headers(user: UserSettings) -> list[tuple[str, str]]:
     return headers
 
 
-def _bearer(token: str) -> str:
+def _checked_token(token: str) -> str:
     if not (token.isascii() and token.isprintable()):  # http.client would quote it in a ValueError
         raise KubeconfigError("the token contains a line break or another character that an HTTP header cannot carry")
-    return token and f"Bearer {token}"
+    return token
 
 
 def _key_pair(certificate: str, key: str) -> str:
@@ -164,7 +163,7 @@ def _run_plugin(plugin: ExecSettings, cluster: ClusterSettings) -> Credential:
         raise KubeconfigError(f"{name} printed another apiVersion than {plugin.api_version}")
     if not status.token and not status.certificate:
         raise KubeconfigError(f"{name} printed neither a token nor a client certificate")
-    return Credential(_bearer(status.token), _key_pair(status.certificate, status.key), status.expires)
+    return Credential(_checked_token(status.token), _key_pair(status.certificate, status.key), expires=status.expires)
 
 
 def _plugin_output(plugin: ExecSettings, cluster: ClusterSettings) -> bytes:

@@ -26,12 +26,10 @@ class Proxy:
     """
 
     setting: str
-    url: Url
-    username: str
-    password: str = field(repr=False)
+    url: Url = field(repr=False)
 
     def __str__(self) -> str:
-        return f"{self.url} ({self.setting})"
+        return f"{self.url.scheme}://{self.url.netloc} ({self.setting})"
 
 
 def checked_url(setting: str, text: str, schemes: tuple[str, ...]) -> Url:
@@ -56,8 +54,8 @@ def proxy_for(server: Url, proxy_url: str) -> Proxy | None:
             return None
         text = text if "://" in text else f"http://{text}"
     url = checked_url(setting, text, ("http", "socks5", "socks5h"))
-    username, _, password = (url.auth or "").partition(":")
-    return Proxy(setting, Url(url.scheme, None, url.host, url.port), unquote(username), register(unquote(password)))
+    register(unquote((url.auth or "").partition(":")[2]))
+    return Proxy(setting, url)
 
 
 def _variable(name: str) -> tuple[str, str]:

@@ -1,7 +1,10 @@
-"""HTTP requests and WebSocket streams to one API server, with the same TLS settings, proxy and credentials for both.
+"""HTTP requests and WebSocket streams to one API server, through the `ApiClient` of the `kubernetes` package.
 
-The official Python client is not used: it ignores `proxy-url` and impersonation, and does not renew token files or
-client certificates (tests/cases/discovery/kubeconfigs.yaml).
+The package loads the context and owns the connections. This adapter adds what kubectl does and the package does not
+(tests/cases/discovery/kubeconfigs.yaml): it replaces the client when the credential changes, impersonates, applies
+Go's proxy rules, and logs in to proxies. Bodies are plain JSON, because the package's models reject valid objects.
+
+The package is imported on first use: that takes longer than `meshproof --help` does.
 """
 
 from __future__ import annotations
@@ -9,28 +12,34 @@ from __future__ import annotations
 import json
 import ssl
 import threading
+from base64 import b64encode
 from collections.abc import Iterable, Mapping
 from http import HTTPStatus
 from http.client import HTTPException
-from tempfile import NamedTemporaryFile
-from typing import Any, Self
-from urllib.parse import urlencode
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, Self
+from urllib.parse import unquote, urlencode
 
 import urllib3
 import websocket
-from urllib3.contrib.socks import SOCKSProxyManager
 
 from meshproof.kube.config import read_kubeconfig
-from meshproof.kube.credentials import Credential, CredentialSource, basic_authorization, impersonation_headers
+from meshproof.kube.credentials import Credential, CredentialSource, impersonation_headers
 from meshproof.kube.errors import KubeconfigError
 from meshproof.kube.proxy import checked_url, proxy_for
-from meshproof.kube.redaction import redact
+from meshproof.kube.redaction import redact, register
+
+if TYPE_CHECKING:
+    from kubernetes.client import ApiClient, Configuration
 
 USER_AGENT = "meshproof"
 """Appears in audit logs and as the field manager."""
 
 IDLE_CONNECTIONS = 16
 SUBPROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
+
+_LOADER_LOCK = threading.Lock()
+"""All loaders of a process share one temporary file for equal content."""
 
 
 class Transport:
@@ -59,11 +68,11 @@ class Transport:
         self.server = cluster.server.rstrip("/")
         self.ca_bundle = cluster.ca_bundle()
         self.proxy = proxy_for(self._url, cluster.proxy_url)
-        self._server_name = cluster.tls_server_name or None
+        self._server_name = cluster.tls_server_name
         self._headers = [("User-Agent", USER_AGENT), *impersonation_headers(user)]
         self._credentials = CredentialSource(user, cluster)
         self._lock = threading.Lock()
-        self._pools: dict[str, urllib3.PoolManager] = {}
+        self._clients: dict[Credential, ApiClient] = {}
         self._authenticate()
 
     def __enter__(self) -> Self:
@@ -74,8 +83,8 @@ class Transport:
 
     def close(self) -> None:
         """Close idle connections. Callers close their own streams."""
-        for pool in self._pools.values():
-            pool.clear()
+        for client in self._clients.values():
+            client.close()
 
     def request(
         self,
@@ -84,7 +93,7 @@ class Transport:
         query: Mapping[str, str] | None = None,
         body: object = None,
         *,
-        timeout: urllib3.Timeout | float,
+        timeout: tuple[float, float] | float,
         stream: bool = False,
     ) -> urllib3.BaseHTTPResponse:
         """Send a request and return the response, whatever its status. A 401 is retried if the credential has changed.
@@ -94,34 +103,40 @@ class Transport:
             path: below the server's URL.
             query: URL parameters.
             body: JSON data; None for no body.
-            timeout: in seconds.
+            timeout: in seconds; a pair limits connecting and each read separately.
             stream: leave the response's body unread.
 
         Raises:
             urllib3.exceptions.HTTPError: there was no response.
             KubeconfigError: the credential could not be renewed.
         """
+        from kubernetes.client import ApiException
+
         url = self.server + path + (f"?{urlencode(query)}" if query else "")
-        data = None if body is None else json.dumps(body)
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
 
-        def send(credential: Credential, pool: urllib3.PoolManager) -> urllib3.BaseHTTPResponse:
+        def send(client: ApiClient) -> urllib3.BaseHTTPResponse:
             headers = urllib3.HTTPHeaderDict({"Accept": "application/json", "Content-Type": content_type})
-            for name, value in self._headers_with(credential):
-                headers.add(name, value.encode().decode("latin-1"))  # UTF-8 on the wire, as Go sends it
-            return pool.urlopen(
-                method, url, body=data, headers=headers, timeout=timeout, redirect=False, preload_content=not stream
-            )
+            headers.extend([(name, _as_utf8(value)) for name, value in self._headers_of(client)])
+            try:
+                response: urllib3.BaseHTTPResponse = client.call_api(method, url, headers, body, None, timeout).response
+            except ApiException as error:  # raised only in place of this error
+                raise urllib3.exceptions.SSLError(str(error.__context__)) from None
+            if not stream:
+                response.read(cache_content=True)
+            return response
 
-        credential, pool = self._authenticate()
-        response = send(credential, pool)
+        credential, client = self._authenticate()
+        response = send(client)
         if response.status == HTTPStatus.UNAUTHORIZED and self._renew(credential):
             response.drain_conn()
-            return send(*self._authenticate())
+            return send(self._authenticate()[1])
         return response
 
     def open_stream(self, path: str, query: Iterable[tuple[str, str]], *, timeout: float) -> Any:
         """Open a `websocket.WebSocket` to a pod's exec or portforward subresource. The timeout is in seconds.
+
+        `kubernetes.stream` is not used: it patches the shared client, drops headers and has no connect timeout.
 
         Raises:
             websocket.WebSocketException: the handshake failed; WebSocketBadStatusException has the response.
@@ -130,54 +145,79 @@ class Transport:
         """
         url = f"ws{self.server[len('http') :]}{path}?{urlencode(list(query))}"
 
-        def upgrade(credential: Credential, pool: urllib3.PoolManager) -> Any:
+        def upgrade(client: ApiClient) -> Any:
             return websocket.create_connection(
                 url,
                 timeout,
-                socket=self._connect(pool, timeout),
-                header=[f"{name}: {value}" for name, value in self._headers_with(credential)],
+                socket=self._connect(client.rest_client.pool_manager, timeout),
+                header=[f"{name}: {value}" for name, value in self._headers_of(client)],
                 subprotocols=list(SUBPROTOCOLS),
                 suppress_origin=True,
                 skip_utf8_validation=True,
                 redirect_limit=0,
             )
 
-        credential, pool = self._authenticate()
+        credential, client = self._authenticate()
         try:
-            return upgrade(credential, pool)
+            return upgrade(client)
         except websocket.WebSocketBadStatusException as error:
             if error.status_code != HTTPStatus.UNAUTHORIZED or not self._renew(credential):
                 raise
-        return upgrade(*self._authenticate())
+        return upgrade(self._authenticate()[1])
 
-    def _headers_with(self, credential: Credential) -> list[tuple[str, str]]:
-        return self._headers + ([("Authorization", credential.authorization)] if credential.authorization else [])
+    def _headers_of(self, client: ApiClient) -> list[tuple[str, str]]:
+        return [*self._headers, *(("Authorization", value) for value in client.configuration.api_key.values())]
 
-    def _authenticate(self) -> tuple[Credential, urllib3.PoolManager]:
-        """Return the current credential and a pool that presents its certificate. As in kubectl, HTTP is anonymous."""
+    def _authenticate(self) -> tuple[Credential, ApiClient]:
+        """Return the current credential and a client that presents it. As in kubectl, HTTP is anonymous."""
         with self._lock:
             credential = self._credentials.current() if self._url.scheme == "https" else Credential()
-            if credential.key_pair not in self._pools:
-                self._pools = {credential.key_pair: self._new_pool(credential)}
-            return credential, self._pools[credential.key_pair]
+            if credential not in self._clients:
+                self._clients = {credential: self._new_client(credential)}
+            return credential, self._clients[credential]
 
     def _renew(self, rejected: Credential) -> bool:
         with self._lock:
             self._credentials.discard(rejected)
         return self._authenticate()[0] != rejected
 
-    def _new_pool(self, credential: Credential) -> urllib3.PoolManager:
-        options: dict[str, Any] = {"maxsize": IDLE_CONNECTIONS, "retries": False}
-        if self._url.scheme == "https":
-            options |= {"ssl_context": _tls_context(self.ca_bundle, credential), "server_hostname": self._server_name}
-        proxy = self.proxy
-        if proxy is None:
-            return urllib3.PoolManager(**options)
-        if proxy.url.scheme != "http":  # Go lets a SOCKS proxy resolve names with either scheme
-            url = f"socks5h://{proxy.url.netloc}"
-            return SOCKSProxyManager(url, proxy.username or None, proxy.password or None, **options)
-        login = {"Proxy-Authorization": basic_authorization(proxy.username, proxy.password)} if proxy.username else {}
-        return urllib3.ProxyManager(str(proxy.url), proxy_headers=login, **options)
+    def _new_client(self, credential: Credential) -> ApiClient:
+        from kubernetes.client import ApiClient, Configuration
+        from kubernetes.config.kube_config import KubeConfigLoader
+
+        settings = Configuration(retries=False, connection_pool_maxsize=IDLE_CONNECTIONS, proxy="", no_proxy="")
+        with _LOADER_LOCK, TemporaryDirectory() as private:
+            KubeConfigLoader(self._kubeconfig(credential), "only", temp_file_path=private).load_and_set(settings)
+            tls = _consume_tls_files(settings)
+        for header in settings.api_key.values():
+            register(header.partition(" ")[2])
+        if self.proxy and self.proxy.url.scheme != "http":
+            settings.proxy = str(self.proxy.url._replace(scheme="socks5h"))  # in Go the proxy always resolves names
+        elif self.proxy:
+            settings.proxy = f"http://{self.proxy.url.netloc}"
+            if login := unquote(self.proxy.url.auth or ""):
+                login = login if ":" in login else f"{login}:"
+                settings.proxy_headers = {"Proxy-Authorization": f"Basic {register(_base64(login))}"}
+        client = ApiClient(settings)
+        client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = tls
+        return client
+
+    def _kubeconfig(self, credential: Credential) -> dict[str, Any]:
+        """Return a kubeconfig with the context "only" and everything inline. The loader rejects empty values."""
+        key_pair = _base64(credential.key_pair)
+        user = {"token": credential.token, "client-certificate-data": key_pair, "client-key-data": key_pair}
+        login = dict(zip(("username", "password"), map(_as_utf8, credential.login or ()), strict=False))
+        cluster = {
+            "server": self._url.url,
+            "certificate-authority-data": _base64(self.ca_bundle),
+            "tls-server-name": self._server_name,
+        }
+        sections = {
+            "cluster": {key: value for key, value in cluster.items() if value},
+            "user": {key: value for key, value in user.items() if value} | login,
+            "context": {"cluster": "only", "user": "only"},
+        }
+        return {f"{section}s": [{"name": "only", section: content}] for section, content in sections.items()}
 
     def _connect(self, manager: urllib3.PoolManager, timeout: float) -> Any:
         """Connect a socket with the pool's settings: websocket-client would apply its own proxy rules."""
@@ -212,23 +252,30 @@ def retry_after(headers: Mapping[str, str] | None) -> int:
     return int(value) if value.isdecimal() else 0
 
 
-def _tls_context(ca_bundle: str, credential: Credential) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # As in Go: an intermediate CA can be the trust anchor, and only SANs name the server.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.hostname_checks_common_name = False
+def _base64(text: str) -> str:
+    return b64encode(text.encode()).decode()
+
+
+def _as_utf8(header: str) -> str:
+    """Make a header, which Python encodes as Latin-1, go out as UTF-8, as Go sends it."""
+    return header.encode().decode("latin-1")
+
+
+def _consume_tls_files(settings: Configuration) -> ssl.SSLContext:
+    """Load the loader's files once and unset them, so that no key stays on disk for urllib3 to read per connection."""
+    # As in Go: an intermediate CA can be the trust anchor, and a CA needs none of the extensions of strict mode.
+    context = urllib3.util.create_urllib3_context(verify_flags=ssl.VERIFY_X509_PARTIAL_CHAIN)
     try:
-        if ca_bundle:
-            context.load_verify_locations(cadata=ca_bundle.encode("ascii", "ignore").decode())
+        if settings.ssl_ca_cert:
+            context.load_verify_locations(settings.ssl_ca_cert)
         else:
             context.load_default_certs()
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError:
         raise KubeconfigError("certificate-authority holds no PEM certificate") from None
-    if credential.key_pair:
-        with NamedTemporaryFile(buffering=0) as file:  # mode 0600; ssl loads keys from files only
-            file.write(credential.key_pair.encode())
-            try:
-                context.load_cert_chain(file.name, password="")
-            except ssl.SSLError:
-                raise KubeconfigError("client-certificate and client-key are not an unencrypted PEM key pair") from None
+    try:
+        if settings.cert_file:
+            context.load_cert_chain(settings.cert_file, settings.key_file, password="")
+    except ssl.SSLError:
+        raise KubeconfigError("client-certificate and client-key are not an unencrypted PEM key pair") from None
+    settings.ssl_ca_cert = settings.cert_file = settings.key_file = None
     return context

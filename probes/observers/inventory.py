@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
-from fractions import Fraction
 from ipaddress import IPv4Address
-from math import ceil
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_leaving, is_new
+from meshproof.kube.quantity import parse_quantity, pod_requests
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.load_balancers import balancer_addresses
-from meshproof.probes.quantity import parse_quantity
 from meshproof.probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -110,6 +108,7 @@ def is_schedulable(spec: KubeObject) -> bool:
 def read_pod(region: str, pod: KubeObject) -> Pod:
     """Parse a Pod object."""
     metadata, spec, status = pod["metadata"], pod["spec"], pod.get("status", {})
+    requests = pod_requests(pod)
     return Pod(
         region=region,
         namespace=metadata["namespace"],
@@ -128,27 +127,9 @@ def read_pod(region: str, pod: KubeObject) -> Pod:
             for port in container.get("ports") or []
             if port.get("hostPort")
         ),
-        cpu=ceil(MILLICORES * _effective_request(spec, "cpu")),
-        memory=ceil(_effective_request(spec, "memory")),
+        cpu=requests.get("cpu", 0),
+        memory=requests.get("memory", 0),
     )
-
-
-def _effective_request(spec: KubeObject, resource: str) -> Fraction:
-    """Return the effective request: max(containers + sidecars, init container + earlier sidecars) + overhead."""
-
-    def request(container: KubeObject) -> Fraction:
-        resources = container.get("resources") or {}
-        # The request defaults to the limit.
-        text = (resources.get("requests") or {}).get(resource) or (resources.get("limits") or {}).get(resource)
-        return parse_quantity(text) if text is not None else Fraction(0)
-
-    sidecars = peak = Fraction(0)
-    for container in spec.get("initContainers") or []:
-        peak = max(peak, sidecars + request(container))
-        sidecars += request(container) if container.get("restartPolicy") == "Always" else 0
-    total = sum(map(request, spec.get("containers") or []), sidecars)
-    overhead = (spec.get("overhead") or {}).get(resource)
-    return max(total, peak) + (parse_quantity(overhead) if overhead is not None else 0)
 
 
 def _allocatable(status: KubeObject, resource: str, units: int) -> int | None:

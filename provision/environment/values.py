@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, timedelta
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Network, NetmaskValueError
@@ -20,6 +21,7 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError, core_schema
 
+from meshproof.kube.quantity import parse_bytes, parse_millicores, parse_quantity
 from meshproof.model.cidr import find_overlaps
 from meshproof.model.plan import REFLECTOR_LABEL
 
@@ -35,13 +37,6 @@ _LABEL_SELECTOR = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)=([-A-Za-z0-9_.]*)$
 _LABEL_KEY = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)?$")
 _LABEL_NAME = r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
 _PORT_RANGE = re.compile(r"^(\d{1,5})-(\d{1,5})$")
-_CPU = re.compile(r"^(\d+(?:\.\d{1,3})?)$|^(\d+)m$")
-_MEMORY = re.compile(r"^(\d+(?:\.\d+)?)([KMGT]i|[kMGT]|)$")
-_MEMORY_UNITS = {"": 1} | {
-    name: base**power
-    for units, base in ((("k", "M", "G", "T"), 1000), (("Ki", "Mi", "Gi", "Ti"), 1024))
-    for power, name in enumerate(units, 1)
-}
 _USER = re.compile(r"^[a-z_][-a-z0-9_.]{0,31}$")
 _HOST = r"[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?"
 _HOST_PORT = re.compile(rf"^({_HOST}):(\d{{1,5}})$")
@@ -202,11 +197,10 @@ def serialize_port_range(value: tuple[int, int]) -> int | str:
 
 def _parse_cpu(value: Any) -> int:
     """Parse a Kubernetes CPU quantity to millicores."""
-    match = None if isinstance(value, bool) else _CPU.match(str(value))
-    millis = 0 if match is None else int(match[2]) if match[2] else round(float(match[1]) * 1000)
-    if not millis:
-        raise invalid_value("is not a CPU quantity", "cores or millicores, like 2 or 500m")
-    return millis
+    with suppress(ValueError):
+        if (millis := parse_millicores(value)) > 0 and millis == 1000 * parse_quantity(value):
+            return millis
+    raise invalid_value("is not a CPU quantity", "cores or millicores, like 2 or 500m")
 
 
 def serialize_cpu(millis: int) -> int | str:
@@ -216,18 +210,17 @@ def serialize_cpu(millis: int) -> int | str:
 
 def _parse_memory(value: Any) -> int:
     """Parse a Kubernetes memory quantity to bytes."""
-    match = None if isinstance(value, bool) else _MEMORY.match(str(value))
-    size = int(float(match[1]) * _MEMORY_UNITS[match[2]]) if match else 0
-    if not size:
-        raise invalid_value("is not a byte quantity", "bytes with Ki, Mi or Gi, like 8Gi")
-    return size
+    with suppress(ValueError):
+        if not str(value).endswith(("m", "u", "n")) and (size := parse_bytes(value)) > 0:  # 8m is 0.008 bytes
+            return size
+    raise invalid_value("is not a byte quantity", "bytes with Ki, Mi or Gi, like 8Gi")
 
 
 def serialize_memory(size: int) -> int | str:
     """Format bytes as a Kubernetes quantity, in the largest binary unit that divides them: "8Gi"."""
-    for unit in ("Ti", "Gi", "Mi", "Ki"):
-        if size % _MEMORY_UNITS[unit] == 0:
-            return f"{size // _MEMORY_UNITS[unit]}{unit}"
+    for unit, power in (("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)):
+        if size % 2**power == 0:
+            return f"{size >> power}{unit}"
     return size
 
 

@@ -7,8 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kubernetes.utils import parse_quantity
-
+from meshproof.kube.quantity import parse_quantity
 from meshproof.lab.cluster.manifests import PAUSE_IMAGE
 from meshproof.lab.faults.model import Confirm, Control, Create, FaultError, Patch, Step
 from meshproof.lab.faults.steps.node import node_path

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Mapping
-from math import ceil
 from typing import Any
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     select_database_pods,
 )
+from meshproof.kube.quantity import parse_bytes, parse_millicores, pod_requests
 from meshproof.model.facts import NodeCapacity
 from meshproof.model.plan import DatabasePlan
-from meshproof.probes.quantity import parse_quantity
 
 CPU, MEMORY = "cpu", "memory"
 TERMINAL_PHASES = ("Succeeded", "Failed")
@@ -65,36 +64,3 @@ def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
     if toleration.get("operator") == "Exists":
         return toleration.get("key") in (None, "", taint["key"])
     return toleration.get("key") == taint["key"] and (toleration.get("value") or "") == (taint.get("value") or "")
-
-
-def pod_requests(pod: KubeObject) -> dict[str, int]:
-    """Return a pod's effective "cpu" (millicores) and "memory" (bytes) requests, omitting unset ones.
-
-    That is the overhead plus the peak of the containers that run together. Sidecars run from their start to the end.
-    """
-    spec = pod["spec"]
-    running, peak = Counter[str](), Counter[str]()
-    for container in spec.get("initContainers") or ():
-        peak |= running + Counter(_requests(container))
-        if container.get("restartPolicy") == "Always":
-            running.update(_requests(container))
-    for container in spec["containers"]:
-        running.update(_requests(container))
-    return dict((peak | running) + Counter(_requests({"resources": {"requests": spec.get("overhead")}})))
-
-
-def _requests(container: KubeObject) -> dict[str, int]:
-    resources = container.get("resources") or {}
-    values = {**(resources.get("limits") or {}), **(resources.get("requests") or {})}  # requests default to limits
-    parsers = {CPU: parse_millicores, MEMORY: parse_bytes}
-    return {resource: parse(values[resource]) for resource, parse in parsers.items() if resource in values}
-
-
-def parse_millicores(quantity: str | int) -> int:
-    """Parse a Kubernetes quantity into millicores, rounded up."""
-    return ceil(parse_quantity(quantity) * 1000)
-
-
-def parse_bytes(quantity: str | int) -> int:
-    """Parse a Kubernetes quantity into bytes, rounded up."""
-    return ceil(parse_quantity(quantity))

@@ -8,6 +8,7 @@ token in place of tokenFile: {user: {tokenFile: canary-misplaced}, refused: toke
 token with a line break: {user: {token: "canary-one\ncanary-two"}, refused: token contains a line break}
 token of another type: {user: {token: [canary-in-a-list]}, refused: "token: Input should be a valid string"}
 basic authentication: {user: {username: a, password: b}, seen: {authorization: [Basic YTpi]}}
+basic authentication outside Latin-1: {user: {username: a, password: €}, seen: {authorization: [Basic YTrigqw=]}}
 token and username: {user: {token: canary-token-1, username: a}, refused: username}
 client certificate: {user: {client-certificate: first.pem, client-key: first.pem}, seen: {certificate: first}}
 key that is not PEM: {user: {client-certificate: ca.crt, client-key: token.txt}, refused: client-key}

@@ -140,6 +140,38 @@ def test_run_sends_and_redacts_file_token(kubeconfig, tmp_path, pytestconfig):
     assert b"canary-file-token" not in b"".join([run.stdout, run.stderr, *written])
 
 
+def test_key_does_not_stay_on_disk(kubeconfig, tmp_path, monkeypatch):
+    (temporary := tmp_path / "temporary").mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(temporary))
+    path = kubeconfig(**CASES["client certificate"])
+    with Transport(path, "east") as first, Transport(path, "east") as second:
+        assert list(temporary.iterdir()) == []
+        assert by_request(first) == by_stream(second) == {"certificate": "first"}
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("# nothing yet", "has no contexts"),
+        ("canary", "is not a kubeconfig"),
+        ("users: [{user: {token: canary}}, {name: u}]", "is not a kubeconfig"),
+        ("users: [{name: u, user: {token: canary}}, {name: u}]", "has two users named 'u'"),
+    ],
+)
+def test_rejects_malformed_file(tmp_path, text, problem):
+    (tmp_path / "config").write_text(text)
+    with pytest.raises(KubeconfigError, match=problem) as caught:
+        Transport(str(tmp_path / "config"), "east")
+    assert "canary" not in "".join(traceback.format_exception(caught.value))
+
+
+@pytest.mark.parametrize("arguments", ["meshproof --help", "pytest suites/addressing --collect-only"])
+def test_client_is_imported_only_to_connect(arguments, pytestconfig):
+    command = [sys.executable, "-X", "importtime", "-m", *arguments.split(), *["-s"] * ("pytest" in arguments)]
+    imports = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, check=True).stderr
+    assert b" kubernetes.client" not in imports
+
+
 def test_redirects_are_not_followed(kubeconfig):
     with Transport(kubeconfig(), "east") as client:
         assert client.request("GET", "/moved", timeout=TIMEOUT).status == 302

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
+from meshproof.kube.quantity import parse_quantity
 from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
@@ -31,7 +32,6 @@ from meshproof.probes.observers.underlay.nodes import (
     with_persistence,
 )
 from meshproof.probes.observers.underlay.sysctl import parse_persistence
-from meshproof.probes.quantity import parse_quantity
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 A = ProbeEndpoint("east", "east-1", "east-1", IPv4Address("10.0.1.10"), True)
@@ -141,7 +141,7 @@ def test_parses_quantities_exactly(text, value):
     assert parse_quantity(text) == value
 
 
-@pytest.mark.parametrize("text", ["", "much", "1.5 Gi", "12KI", "1ni", "--1", "1mi"])
+@pytest.mark.parametrize("text", ["", "much", "inf", "nan", "12KI", "1ni", "--1", "1mi"])
 def test_rejects_invalid_quantity(text):
     with pytest.raises(ValueError, match="not a quantity"):
         parse_quantity(text)
