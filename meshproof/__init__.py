@@ -1,1 +1,37 @@
-"""Network verification and conformance tests for multi-region Kubernetes."""
+"""Network verification and conformance tests for multi-region Kubernetes.
+
+This module is the API for writing checks, in the built-in suites and in a team's own (docs/guides/own-checks.md).
+The types of the facts are in `meshproof.model.facts`.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from meshproof.fixtures.checks import requirement as requirement
+    from meshproof.model.facts.gap import Gap as Gap
+    from meshproof.model.plan import Plan as Plan
+    from meshproof.model.verdict import Finding as Finding
+    from meshproof.model.verdict import Verdict as Verdict
+    from meshproof.model.verdict import conclude as conclude
+    from meshproof.model.verdict import not_applicable as not_applicable
+    from meshproof.model.verdict import not_tested as not_tested
+    from meshproof.probes.observers.observer import observer as observer
+    from meshproof.probes.runtime.mesh import Mesh as Mesh
+    from meshproof.probes.runtime.probe_pods import ProbeSet as ProbeSet
+else:
+    # Imported on first use: the command line and the lab's daemons must start without pytest and pydantic.
+    _MODULES = {
+        "requirement": "fixtures.checks",
+        "Gap": "model.facts.gap",
+        "Plan": "model.plan",
+        **dict.fromkeys(("Finding", "Verdict", "conclude", "not_applicable", "not_tested"), "model.verdict"),
+        "observer": "probes.observers.observer",
+        "Mesh": "probes.runtime.mesh",
+        "ProbeSet": "probes.runtime.probe_pods",
+    }
+
+    def __getattr__(name: str) -> object:
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)

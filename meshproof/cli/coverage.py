@@ -1,21 +1,18 @@
 """Predict which requirements a run would test, from the environment alone.
 
-Capabilities decide most skips, but judges also skip by the plan. So that those rules exist only once, each check is
+Capabilities decide most skips, but checks also skip by the plan. So that those rules exist only once, each check is
 called with the real plan and placeholders for all other fixtures: a check that uses a placeholder would be run.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
-from importlib import import_module
-from types import SimpleNamespace
 from typing import NoReturn
 
-from meshproof.gathering.cache import FAMILIES
-from meshproof.model.catalogue import SUITES, load_catalogue, missing_capability_verdict
+from meshproof.fixtures.checks import Check, all_checks
+from meshproof.model.catalogue import load_catalogue, missing_capability_verdict
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.verdict import Outcome, Verdict, not_tested
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
@@ -23,17 +20,6 @@ from meshproof.reporting.aggregation import RunResults, aggregate_results
 from meshproof.reporting.results import CheckResult
 from meshproof.scenarios.survival.experiments import missing_outage_verdict
 from meshproof.storage.selection import SelectedCheck
-
-
-@dataclass(frozen=True)
-class _Check:
-    name: str
-    function: Callable[..., None]
-    marks: Mapping[str, tuple[str, ...]]
-
-    @property
-    def requirement(self) -> str:
-        return self.marks["requirement"][0]
 
 
 class _NeedsObservationError(Exception):
@@ -61,7 +47,7 @@ def predict_coverage(fleet: Fleet, denied: Mapping[str, str], *, all_outages: bo
         all_outages: as `--outages all`.
     """
     selected, results = [], []
-    for check in _checks():
+    for check in all_checks():
         verdict = _skip_verdict(check, fleet, all_outages)
         if verdict is None and check.requirement in denied:
             verdict = not_tested("", f"needs an RBAC permission: {denied[check.requirement]}")
@@ -79,40 +65,27 @@ def predict_coverage(fleet: Fleet, denied: Mapping[str, str], *, all_outages: bo
     return aggregate_results(load_catalogue(), selected, results, lost={}, fleet=fleet, narrowed=False)
 
 
-def _checks() -> Iterator[_Check]:
-    for path in sorted(SUITES.glob("*/test_*.py")):
-        module = import_module(f"meshproof.suites.{path.parent.name}.{path.stem}")
-        shared = getattr(module, "pytestmark", [])
-        for name, function in vars(module).items():
-            if name.startswith("test_"):
-                marks: dict[str, tuple[str, ...]] = {}
-                for mark in (*getattr(function, "pytestmark", ()), *(shared if isinstance(shared, list) else [shared])):
-                    marks[mark.name] = (*marks.get(mark.name, ()), *mark.args)
-                if "requirement" in marks:
-                    yield _Check(f"{module.__name__}.{name}", function, marks)
-
-
-def _skip_verdict(check: _Check, fleet: Fleet, all_outages: bool) -> Verdict | None:
+def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool) -> Verdict | None:
     needs = set(map(Capability, check.marks.get("needs", ())))
     if "disruptive" in check.marks:
         needs.add(Capability.DISRUPTION)
     verdict = load_catalogue().get(check.requirement).skip_verdict(fleet, needs)
-    if verdict is None and "outages" in inspect.signature(check.function).parameters:
+    if verdict is None and "outages" in check.inputs:
         verdict = missing_outage_verdict(check.requirement, fleet, all_outages=all_outages)
-    return verdict or _skipped_by_plan(check.function, fleet)
+    return verdict or _skipped_by_plan(check, fleet)
 
 
-def _skipped_by_plan(check: Callable[..., None], fleet: Fleet) -> Verdict | None:
-    verdicts: list[Verdict] = []
-    families = {name: _Placeholder() for name in FAMILIES}
-    families["encapsulation"] = _Placeholder(skip_reason=crafting_skip_reason(fleet))
-    fixtures = {"plan": fleet.plan, "facts": SimpleNamespace(**families), "require": verdicts.append}
-    with suppress(_NeedsObservationError):
-        check(*(fixtures.get(name, _Placeholder()) for name in inspect.signature(check).parameters))
-    return next((each for each in verdicts if each.outcome in (Outcome.NOT_APPLICABLE, Outcome.NOT_TESTED)), None)
+def _skipped_by_plan(check: Check, fleet: Fleet) -> Verdict | None:
+    known = {"plan": fleet.plan, "encapsulation": _Placeholder(skip_reason=crafting_skip_reason(fleet))}
+    with suppress(Exception):  # a placeholder was used, or passed to a function that rejects its type
+        verdict: Verdict = check.function(
+            *(known.get(name, _Placeholder()) for name in inspect.signature(check.function).parameters)
+        )
+        return verdict if verdict.outcome in (Outcome.NOT_APPLICABLE, Outcome.NOT_TESTED) else None
+    return None
 
 
-def _conditions(check: _Check, fleet: Fleet) -> tuple[str, ...]:
+def _conditions(check: Check, fleet: Fleet) -> tuple[str, ...]:
     conditions = tuple(f"tested if {condition}" for condition in check.marks.get("tested_if", ()))
     if missing := missing_capability_verdict(fleet, frozenset(map(Capability, check.marks.get("may_need", ())))):
         return (*conditions, f"usually {missing.observed}")

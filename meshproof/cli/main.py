@@ -2,9 +2,11 @@
 
 from collections.abc import Sequence
 from importlib import import_module
+from pathlib import Path
 
 import click
 
+from meshproof.model.suites import SuiteError, add_suite
 from meshproof.model.version import VERSION
 from meshproof.provision.errors import ProvisionError
 from meshproof.reporting.errors import ReportError
@@ -46,6 +48,25 @@ COMMANDS = {
 """Summaries by help section and command. Command `a-b` is the function `a_b` in `meshproof.cli.commands.a_b`."""
 
 
+def _add_suites(_context: click.Context, _option: click.Parameter, folders: Sequence[Path]) -> None:
+    for folder in folders:
+        add_suite(folder)
+
+
+_SUITE = click.Option(
+    ["--suite"],
+    metavar="DIR",
+    type=click.Path(path_type=Path),
+    multiple=True,
+    is_eager=True,
+    expose_value=False,
+    envvar="MESHPROOF_SUITE",
+    show_envvar=True,
+    callback=_add_suites,
+    help="Add a team's own requirements and checks. Repeatable.",
+)
+
+
 class LazyGroup(click.Group):
     """Lists placeholders for help and completion, and imports only the command that is invoked."""
 
@@ -57,6 +78,8 @@ class LazyGroup(click.Group):
         if name is not None:
             identifier = name.replace("-", "_")
             command = getattr(import_module(f"meshproof.cli.commands.{identifier}"), identifier)
+            if not isinstance(command, click.Group) and _SUITE not in command.params:
+                command.params.append(_SUITE)
         return name, command, remaining
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -86,7 +109,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except ProvisionError as error:
         click.echo(error, err=True)
         return error.exit_code
-    except ReportError as error:
+    except (ReportError, SuiteError) as error:
         click.echo(error, err=True)
         return ProvisionError.exit_code
     except OSError as error:

@@ -8,6 +8,8 @@ from typing import NoReturn
 
 import click
 
+from meshproof.model.suites import added_suites
+
 _PACKAGE = Path(__file__).parents[1]
 
 PASS_THROUGH = {"ignore_unknown_options": True}
@@ -54,6 +56,7 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
     """
     command = [sys.executable, "-P", "-m", "pytest", str(_PACKAGE / "suites"), "-c", str(_PACKAGE / "pytest.ini")]
     command += ["-p", "meshproof.fixtures.plugin", "-o", "pythonpath="]  # only a clone has conftest.py
+    command += [f"--suite={folder}" for folder in added_suites()]
     for name, given in options.items():
         flag = f"--{name.replace('_', '-')}"
         values = given if isinstance(given, tuple) else (given,)

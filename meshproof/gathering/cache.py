@@ -7,73 +7,21 @@ from __future__ import annotations
 
 import gc
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from concurrent.futures import CancelledError
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Generic, TypeVar, cast, overload
+from typing import Any
 
 from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
 from meshproof.gathering.source import Source
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.facts import (
-    Addressing,
-    CloudNetworks,
-    Components,
-    Conntrack,
-    Database,
-    DatabasePorts,
-    DatabaseRoutes,
-    Dns,
-    EncapsulationFacts,
-    Enforcement,
-    Federation,
-    Forwarding,
-    IdleConnections,
-    Inventory,
-    MeshConfiguration,
-    Mtu,
-    PacketLoss,
-    PathPerformance,
-    Paths,
-    Policies,
-    ReachabilityMatrix,
-    Routing,
-    Tls,
-    Underlay,
-    Workloads,
-)
 from meshproof.model.fleet import Fleet
+from meshproof.probes.observers.observer import families, predecessors
 from meshproof.storage.facts import GATHERING, facts_file, read_facts, write_facts
 from meshproof.storage.files import write_json
 from meshproof.storage.locks import lock_file
 from meshproof.storage.run_folder import Run
-
-F = TypeVar("F")
-
-SNAPSHOT_FAMILIES = ("inventory", "addressing", "routing", "forwarding", "policies")
-"""Families that list pods, addresses and routes, and that judges compare. They are read before any test pod starts."""
-
-CROSS_REGION_FAMILIES = frozenset({"performance", "loss", "database_ports", "mtu", "encapsulation", "enforcement"})
-"""Families with many cross-region probes, each of which would time out during a partition."""
-
-
-class FactFamily(Generic[F]):
-    """A descriptor that exposes a fact family as a lazily gathered attribute of FactCache."""
-
-    def __init__(self, kind: type[F]) -> None:
-        self.kind = kind
-
-    def __set_name__(self, owner: type[FactCache], name: str) -> None:
-        self._name = name
-
-    @overload
-    def __get__(self, cache: None, owner: type[FactCache]) -> FactFamily[F]: ...
-    @overload
-    def __get__(self, cache: FactCache, owner: type[FactCache]) -> F: ...
-    def __get__(self, cache: FactCache | None, owner: type[FactCache]) -> FactFamily[F] | F:
-        """Return the facts. Raises RequirementInconclusive if they could not be gathered."""
-        return self if cache is None else cache.read(self._name, self.kind)
 
 
 class FactCache:
@@ -81,32 +29,6 @@ class FactCache:
 
     Failures are cached too: every check that needs the family is inconclusive with the same error.
     """
-
-    inventory = FactFamily(Inventory)
-    networks = FactFamily(CloudNetworks)
-    addressing = FactFamily(Addressing)
-    configuration = FactFamily(MeshConfiguration)
-    routing = FactFamily(Routing)
-    forwarding = FactFamily(Forwarding)
-    reachability = FactFamily(ReachabilityMatrix)
-    paths = FactFamily(Paths)
-    performance = FactFamily(PathPerformance)
-    loss = FactFamily(PacketLoss)
-    idle = FactFamily(IdleConnections)
-    conntrack = FactFamily(Conntrack)
-    database_ports = FactFamily(DatabasePorts)
-    database_routes = FactFamily(DatabaseRoutes)
-    components = FactFamily(Components)
-    federation = FactFamily(Federation)
-    underlay = FactFamily(Underlay)
-    mtu = FactFamily(Mtu)
-    encapsulation = FactFamily(EncapsulationFacts)
-    dns = FactFamily(Dns)
-    workloads = FactFamily(Workloads)
-    database = FactFamily(Database)
-    tls = FactFamily(Tls)
-    policies = FactFamily(Policies)
-    enforcement = FactFamily(Enforcement)
 
     def __init__(self, source: Source, run: Run, fleet: Fleet) -> None:
         self._source = source
@@ -120,7 +42,7 @@ class FactCache:
         """Return the path of a family's file."""
         return facts_file(self._folder, family)
 
-    def read(self, family: str, kind: type[F]) -> F:
+    def read(self, family: str) -> Any:
         """Return a family, gathering it if necessary. Raises RequirementInconclusive if that fails."""
         if family not in self._loaded:
             path, failure = self.file(family), self._failure_file(family)
@@ -131,23 +53,23 @@ class FactCache:
             if family not in self._loaded:
                 if not path.exists():
                     raise RequirementInconclusive(json.loads(failure.read_text(encoding="utf-8")))
-                self._loaded[family] = read_facts(path, kind)
+                self._loaded[family] = read_facts(path, families()[family].kind)
                 gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
-        return cast(F, self._loaded[family])
+        return self._loaded[family]
 
     def lock(self, family: str) -> AbstractContextManager[object]:
         """Return the lock that is held while a family is pending or being gathered."""
         return lock_file(self._folder / f".{family}.lock")
 
-    def await_families(self, families: Iterable[str]) -> None:
+    def await_families(self, names: Iterable[str]) -> None:
         """Wait for those of the families that are pending or being gathered."""
-        for family in families:
+        for family in names:
             with self.lock(family):
                 pass
 
     def await_predecessors(self, family: str) -> None:
         """Wait until the family may be gathered."""
-        self.await_families(AFTER.get(family, ()))
+        self.await_families(predecessors(family))
 
     def gather(self, family: str) -> None:
         """Write a family or the reason for its failure. The caller holds its lock.
@@ -173,7 +95,7 @@ class FactCache:
 
     def _observe(self, family: str) -> object:
         self._raise_if_cancelled()
-        if self._source.live and family in CROSS_REGION_FAMILIES:
+        if self._source.live and families()[family].cross_region:
             require_connected_underlay(self)
         self._source.settle(family, self._run, self._fleet, lambda: detect_partitions(self))
         self._raise_if_cancelled()
@@ -187,26 +109,10 @@ class FactCache:
             raise CancelledError
 
 
-FAMILIES = tuple(name for name, member in vars(FactCache).items() if isinstance(member, FactFamily))
-
-AFTER: Mapping[str, tuple[str, ...]] = {
-    "enforcement": SNAPSHOT_FAMILIES,
-    # These are short. Started earlier, they would delay the snapshot, and with it the longest chain.
-    **dict.fromkeys(("paths", "underlay", "dns", "tls", "components", "configuration", "workloads"), SNAPSHOT_FAMILIES),
-    # Bulk transfers cause loss of their own, and the UDP echoes of `loss` would fill the capture buffers.
-    **dict.fromkeys(("mtu", "encapsulation"), (*SNAPSHOT_FAMILIES, "loss")),
-    "database_ports": ("mtu",),
-    # Other probes would skew latency and throughput.
-    "performance": tuple(family for family in FAMILIES if family not in ("performance", "idle")),
-    "idle": tuple(family for family in FAMILIES if family != "idle"),
-}
-"""The families that must be finished before another starts, if the run gathers them at all. It has no cycle."""
-
-
 def detect_partitions(facts: FactCache, *, nodes: bool = False) -> Partitions:
     """Return the partitions (see `find_partitions`), or none if reachability facts are unavailable."""
     with suppress(RequirementInconclusive):
-        return find_partitions(facts.reachability, nodes=nodes)
+        return find_partitions(facts.read("reachability"), nodes=nodes)
     return Partitions()
 
 

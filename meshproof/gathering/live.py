@@ -9,7 +9,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 from tenacity import Retrying, retry_if_result, wait_fixed
@@ -19,6 +18,7 @@ from meshproof.gathering import database_readiness
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.observers.observer import families, observe
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
@@ -38,11 +38,6 @@ if TYPE_CHECKING:
     from meshproof.provision.environment.model import Environment
 
 READY_TIMEOUT = timedelta(seconds=90)
-
-DATABASE_FAMILIES = frozenset({"database", "database_ports", "tls", "workloads"})
-"""Families that must wait for a newly started database."""
-
-IDLE_REQUIREMENT = "NET-POD-020"
 
 NODE_POLL_INTERVAL = timedelta(milliseconds=100)
 
@@ -101,13 +96,10 @@ class LiveSource:
             fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
             identities = executor.submit(identify_clusters, self.mesh(run, fleet))
-            executor.submit(
-                import_module, "meshproof.probes.observers"
-            )  # takes a second, while the setup waits for the API
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
-            if any(check.requirement == IDLE_REQUIREMENT for check in read_selection(run)):
+            if any("idle" in check.families for check in read_selection(run)):
                 self._open_idle_connections(run, fleet)
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
@@ -138,17 +130,14 @@ class LiveSource:
 
     def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Wait for the database. A partitioned database is not queried, because every query would time out."""
-        if family not in DATABASE_FAMILIES:
+        if not families()[family].needs_database:
             return
         reason = database_readiness.settle(run, self.mesh(run, fleet), self.probe_set(run), partitions)
         if reason and family == "database":
             raise RequirementInconclusive(reason)
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Gather one family: `networks` from the provider, all others from their observers."""
-        if family == "networks":
-            return self.provider.networks(fleet)
-        from meshproof.probes.observers import observe
+        """Gather one family with its observer."""
         from meshproof.probes.observers.policy.pods import uses_every_node
 
         probe_set = self.probe_set(run)

@@ -37,7 +37,7 @@ def needed_families(checks: Iterable[SelectedCheck], catalogue: Catalogue, fleet
 
 
 class Prefetch:
-    """One thread per family, which waits for the families that must precede it (`meshproof.gathering.cache.AFTER`).
+    """One thread per family, which waits for the families that must precede it.
 
     The constructor takes the lock of every family, so a check in any process waits instead of gathering. It also takes
     the environment's lease until the last family is done, which defers disruptive checks.

@@ -18,9 +18,9 @@ from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Flee
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 from meshproof.model.suggestions import did_you_mean
+from meshproof.model.suites import SUITES, SuiteError, added_suites
 from meshproof.model.verdict import Outcome, Verdict, not_applicable, not_tested
 
-SUITES = Path(__file__).parents[1] / "suites"
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML can be built without libyaml
 
 ALL = "all"
@@ -46,7 +46,7 @@ class Level(str, Enum):
     SHOULD = "should"
 
 
-class CatalogueError(ValueError):
+class CatalogueError(SuiteError):
     """The catalogue is invalid, or has no requirement with the requested id."""
 
 
@@ -186,24 +186,29 @@ class Catalogue:
 
 
 def load_catalogue(suites: Path = SUITES) -> Catalogue:
-    """Read `catalogue.yaml` and each area's `requirements.yaml` in a suites folder, once per process.
+    """Read `catalogue.yaml` and each area's `requirements.yaml` in a suites folder, and those of the added suites.
 
     Raises:
         CatalogueError: a file is unreadable or invalid. The message names the file, the requirement and the field.
     """
-    return _load(suites.resolve())
+    return _load(suites.resolve(), added_suites())
 
 
 @cache
-def _load(suites: Path) -> Catalogue:
+def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
     with _error_context(path := suites / "catalogue.yaml"):
         index = _fields(yaml.load(path.read_bytes(), _LOADER), _INDEX, ("areas", "failure_modes"))  # noqa: S506
         if unlisted := {file.parent.name for file in suites.glob("*/requirements.yaml")} - set(index["areas"]):
             raise CatalogueError(f"areas: {min(unlisted)} is missing")
-    files = (suites / suite / "requirements.yaml" for suite in index["areas"])
-    requirements = [item for file in files for item in _read_area(file, index.get("commands", {}))]
+    folders = {folder.name: folder for folder in (*(suites / suite for suite in index["areas"]), *added)}
+    requirements: list[Requirement] = []
+    for folder in folders.values():
+        area = list(_read_area(folder / "requirements.yaml", index.get("commands", {})))
+        if other := next((item for item in requirements if area and item.area == area[0].area), None):
+            raise CatalogueError(f"{folder}/requirements.yaml: area: the suite {other.suite} has {other.area} too")
+        requirements += area
     modes = index["failure_modes"]
-    return Catalogue(tuple(_link(suites, requirements, modes)), modes)
+    return Catalogue(tuple(_link(folders, requirements, modes)), modes)
 
 
 def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[Requirement]:
@@ -220,7 +225,9 @@ def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[
             yield Requirement(identifier, area["area"], area["name"], path.parent.name, **values)
 
 
-def _link(suites: Path, requirements: Sequence[Requirement], modes: Mapping[str, FailureMode]) -> Iterator[Requirement]:
+def _link(
+    folders: Mapping[str, Path], requirements: Sequence[Requirement], modes: Mapping[str, FailureMode]
+) -> Iterator[Requirement]:
     """Validate the names in the causal links and resolve them to requirement ids."""
 
     def symptoms(name: str) -> frozenset[str]:
@@ -234,7 +241,7 @@ def _link(suites: Path, requirements: Sequence[Requirement], modes: Mapping[str,
     for name in modes:
         expansion[name] = symptoms(name) | expand(modes[name].implies)
     for item in requirements:
-        with _error_context(f"{suites / item.suite / 'requirements.yaml'}: {item.id}"):
+        with _error_context(f"{folders[item.suite] / 'requirements.yaml'}: {item.id}"):
             _names(list(item.symptom_of), expansion)
             _names(list(item.depends_on), ids)
             direct = expand(item.explains) | symptoms(item.id)

@@ -9,8 +9,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
 
-from meshproof.analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response
-from meshproof.analysis.dns.zones import shared_zone
+from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, shared_zone
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import DnsResponse, QueryPurpose
 from meshproof.probes.runtime.polling import poll

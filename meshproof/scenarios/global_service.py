@@ -17,7 +17,7 @@ class GlobalServiceScenario:
     """A Service with the same name in every cluster, backed by probe pods."""
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet, churn: PodChurn) -> None:
-        from meshproof.probes.observers import GLOBAL_SERVICE_KINDS
+        from meshproof.probes.observers.cni import GLOBAL_SERVICE_KINDS
         from meshproof.probes.observers.control_plane.global_service import GlobalTestService
 
         self._mesh = mesh

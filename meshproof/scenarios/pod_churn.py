@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from meshproof.probes.runtime.mesh import Mesh
     from meshproof.storage.evidence import Evidence
 
-    Condition: TypeAlias = Callable[[Cluster, ProbePod], tuple[bool, str]]
-    """Evaluated at an observer pod; returns (holds, detail) or raises ProbeError."""
+Condition: TypeAlias = Callable[["Cluster", ProbePod], tuple[bool, str]]
+"""Evaluated at an observer pod; returns (holds, detail) or raises ProbeError."""
 
-    Invariant: TypeAlias = tuple[str, Sequence[ProbePod], Condition]
-    """(subject, observers, condition) for a condition that must hold continuously."""
+Invariant: TypeAlias = tuple[str, Sequence[ProbePod], Condition]
+"""(subject, observers, condition) for a condition that must hold continuously."""
 
 OVERRUN = timedelta(seconds=2)
 """Polling continues this long past the budget, so that a verdict can report the overrun."""
@@ -287,7 +287,7 @@ class PodChurn:
 
     def addressing(self) -> Addressing:
         """Read the current IP pools and IPAM blocks."""
-        from meshproof.probes.observers import observe
+        from meshproof.probes.observers.observer import observe
 
         addressing: Addressing = observe("addressing", self._mesh, self._probe_set)
         return addressing

@@ -16,7 +16,7 @@ from functools import cache
 from itertools import cycle
 from pathlib import Path
 
-from meshproof.analysis.dns.config import zone_of
+from meshproof.analysis.dns.zones import zone_of
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.probes.database.concurrency import map_concurrently

@@ -14,6 +14,7 @@ from meshproof.kube.quantity import parse_quantity, pod_requests
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.load_balancers import balancer_addresses
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -29,6 +30,7 @@ KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io
 """Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
 
 
+@observer("inventory", phase=Phase.SNAPSHOT)
 def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
     """List the objects of all regions. A failed request becomes a gap for that region and resource."""
     gaps: list[Gap] = []

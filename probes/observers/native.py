@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network
-from types import MappingProxyType
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
@@ -29,8 +27,8 @@ from meshproof.model.facts.shared_rows import (
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.dns.resolution import observe_forwards
 from meshproof.probes.observers.inventory import TERMINAL_PHASES, read_pod
-from meshproof.probes.observers.observer import Observer, merge_facts
-from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.routing.kernel import observe_kernels
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -116,15 +114,3 @@ def read_datapath(region: str, node: str, links: Sequence[NetworkDevice]) -> Dat
         encapsulation=tunnel.kind if tunnel else "none",
         foreign_devices=tuple(sorted(link.name for link in links if OVERLAY_DEVICE.match(link.name))),
     )
-
-
-OBSERVERS: Mapping[str, Observer] = MappingProxyType(
-    {
-        "addressing": observe_addressing,
-        "configuration": observe_configuration,
-        # The Amazon VPC CNI adds a table with a default route for each ENI, which would mask the main table's.
-        "forwarding": partial(observe_kernels, table=MAIN_TABLE),
-        "components": observe_components,
-    }
-)
-"""Observers by fact family."""

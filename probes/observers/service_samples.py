@@ -11,7 +11,7 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
-from meshproof.analysis.dns.config import DEFINITIVE_RCODES
+from meshproof.analysis.dns.zones import DEFINITIVE_RCODES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome, SampleKind, ServiceSample

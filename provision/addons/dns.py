@@ -6,8 +6,8 @@ import hashlib
 import json
 import re
 
-from meshproof.analysis.dns.config import zone_of
 from meshproof.analysis.dns.coredns import trace_query
+from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import parse_corefile
 from meshproof.model.plan import CLUSTER_DOMAIN, RegionPlan

@@ -1,24 +1,458 @@
-"""Mesh control plane: datastore contents and k3s embedded etcd."""
+"""Verify the contents, access control and certificates of each cluster's datastore (MESH-CP).
 
-import pytest
+The datastore is what remote clusters read: the Cluster Mesh kvstore (Cilium) or the API server (Calico federation).
+"""
 
-from meshproof.analysis.control_plane.datastore import (
-    judge_datastore_contents,
-    judge_etcd_port_conflicts,
-    judge_etcd_quorum,
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+
+from meshproof import requirement
+from meshproof.analysis.cni_state import ETCD_ROLE
+from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.facts import (
+    AccessKind,
+    AccessTrial,
+    CredentialKind,
+    DatastoreCertificate,
+    Federation,
+    Inventory,
+    Node,
 )
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
+from meshproof.model.suggestions import did_you_mean
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+_NO_EMBEDDED_ETCD = "the design has no k3s with embedded etcd (embedded_etcd)"
+SERVER_ROLES = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
+ETCD_VOTER = "EtcdIsVoter"
+"""The node condition that k3s sets on voting members of its embedded etcd."""
+
+ETCD_PORTS = frozenset({2379, 2380})
+"""The client and peer ports."""
+
+ETCD_COMPONENT = ("component", "etcd")
+"""The label of the static pod that runs Kubernetes' etcd."""
+
+_UNTRUSTED = {
+    CredentialKind.NONE: "without a client certificate",
+    CredentialKind.UNTRUSTED: "with a certificate from an untrusted CA",
+    CredentialKind.PLAINTEXT: "without TLS",
+}
 
 
-@pytest.mark.requirement("MESH-CP-003")
-def test_datastores_hold_local_state(plan, facts, require):
-    require(judge_datastore_contents(plan, facts.federation))
+@requirement("MESH-CP-003")
+def test_datastores_hold_local_state(plan: Plan, federation: Federation) -> Verdict:
+    """Verify that every datastore holds its own cluster's state, and remote state only as a cache (MESH-CP-003)."""
+    regions = regions_by_mesh_name(plan)
+    entries: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    kinds: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+    for content in federation.contents:
+        if not content.cached and content.entries:
+            entries[content.region][content.owner] += content.entries
+            kinds[content.region, content.owner].add(content.kind)
+    observed = {content.region for content in federation.contents}
+    violations: list[Finding] = []
+    for region in plan.regions:
+        if region.name not in observed:
+            continue
+        local_name = mesh_name(region)
+        if not entries[region.name][local_name]:
+            violations.append(
+                Finding(
+                    f"datastore of {region.name}",
+                    f"entries of {local_name}",
+                    "no entries of its own cluster",
+                    "its nodes and endpoints are not exported, or are exported under another cluster name",
+                )
+            )
+        violations += [
+            Finding(
+                f"datastore of {region.name}",
+                f"entries of {local_name} only",
+                f"{number} of {owner} ({format_list(sorted(kinds[region.name, owner]))})"
+                + ("" if owner in regions else did_you_mean(owner, regions)),
+                "two clusters share a datastore or a cluster name",
+            )
+            for owner, number in sorted(entries[region.name].items())
+            if owner != local_name and number
+        ]
+    return conclude(
+        expected="every datastore holds the state of its own cluster only",
+        examined=len([region for region in plan.regions if region.name in observed]),
+        what="datastores",
+        measured=format_groups((name, f"{owners.total()} entries") for name, owners in entries.items()),
+        violations=violations,
+        gaps=gap_findings(federation.gaps, "contents") + missing_region_gaps(plan, observed, "its datastore contents"),
+    )
 
 
-@pytest.mark.requirement("MESH-CP-013")
-def test_no_etcd_port_conflict(plan, facts, require):
-    require(judge_etcd_port_conflicts(plan, facts.inventory, facts.federation))
+@requirement("MESH-CP-004")
+def test_remote_access_is_read_only(plan: Plan, federation: Federation) -> Verdict:
+    """Verify that remote clusters have read-only access to every datastore (MESH-CP-004)."""
+    trials = {
+        (trial.tried_from, trial.region, trial.access): trial
+        for trial in sorted(federation.trials, key=_severity)  # the worst endpoint's result overwrites the others
+        if trial.credential is CredentialKind.REMOTE
+    }
+    violations: list[Finding] = []
+    gaps = gap_findings(federation.gaps, "trials")
+    examined = 0
+    for source, target in plan.ordered_pairs():
+        subject = f"{source.name} -> datastore of {target.name}"
+        read = trials.get((source.name, target.name, AccessKind.READ))
+        write = trials.get((source.name, target.name, AccessKind.WRITE))
+        examined += read is not None and write is not None
+        if read is not None and read.allowed is False:
+            violations.append(
+                Finding(subject, "read allowed", f"read denied{_detail_suffix(read)}", "the remote user lacks its role")
+            )
+        if write is not None and write.allowed:
+            violations.append(
+                Finding(
+                    subject,
+                    "write denied",
+                    f"write allowed{_detail_suffix(write)}",
+                    "the remote user's role has write permissions",
+                )
+            )
+        gaps += [
+            Finding(subject, f"a conclusive {access.value} attempt", trial.detail if trial else "not attempted")
+            for access, trial in ((AccessKind.READ, read), (AccessKind.WRITE, write))
+            if trial is None or trial.allowed is None
+        ]
+    return conclude(
+        expected="every cluster has read-only access to all remote datastores",
+        examined=examined,
+        what="ordered cluster pairs",
+        measured=format_counts(f"{t.access.value} {'allowed' if t.allowed else 'denied'}" for t in trials.values()),
+        violations=violations,
+        gaps=gaps,
+    )
 
 
-@pytest.mark.requirement("MESH-CP-019")
-def test_etcd_tolerates_member_loss(plan, facts, require):
-    require(judge_etcd_quorum(plan, facts.inventory))
+@requirement("MESH-CP-005")
+def test_datastores_reject_unauthorized_clients(plan: Plan, federation: Federation) -> Verdict:
+    """Verify that every datastore rejects plaintext and unauthenticated clients (MESH-CP-005)."""
+    control_passed = {
+        (trial.region, trial.tried_from)
+        for trial in federation.trials
+        if trial.credential is CredentialKind.REMOTE and trial.allowed
+    }
+    attempts: defaultdict[tuple[str, CredentialKind], list[AccessTrial]] = defaultdict(list)
+    for trial in federation.trials:
+        if trial.credential in _UNTRUSTED:
+            attempts[trial.region, trial.credential].append(trial)
+    violations: list[Finding] = []
+    gaps = gap_findings(federation.gaps, "trials")
+    examined = 0
+    for region in plan.regions:
+        for credential, description in _UNTRUSTED.items():
+            subject = f"datastore of {region.name}, {description}"
+            trials = attempts[region.name, credential]
+            accepted = [trial for trial in trials if trial.allowed]
+            proven = [
+                trial
+                for trial in trials
+                if trial.allowed is False and (region.name, trial.tried_from) in control_passed
+            ]
+            examined += bool(accepted or proven)
+            if accepted:
+                sources = format_list(sorted({trial.tried_from for trial in accepted}))
+                violations.append(
+                    Finding(
+                        subject,
+                        "rejected",
+                        f"accepted from {sources}{_detail_suffix(accepted[0])}",
+                        "any client that reaches the port can read or modify the cluster's state",
+                    )
+                )
+            elif not trials:
+                gaps.append(Finding(subject, "a connection attempt", "not attempted"))
+            elif not proven:
+                reason = next((trial.detail for trial in trials if trial.allowed is None and trial.detail), "")
+                gaps.append(
+                    Finding(
+                        subject,
+                        "rejected, while valid credentials are accepted",
+                        reason or "the control failed: valid credentials were not accepted from the same region",
+                    )
+                )
+    return conclude(
+        expected="every datastore rejects plaintext, anonymous clients and certificates from an untrusted CA",
+        examined=examined,
+        what="unauthorized access tests",
+        measured=format_counts((_UNTRUSTED[credential] for _, credential in attempts), "rejected"),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+@requirement("MESH-CP-006")
+def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
+    """Verify every datastore's certificate with each remote cluster's CAs and host name (MESH-CP-006)."""
+    certificates = {(item.seen_from, item.region): item for item in federation.certificates}
+    violations: list[Finding] = []
+    gaps = gap_findings(federation.gaps, "certificates")
+    examined = 0
+    for source, target in plan.ordered_pairs():
+        subject = f"{source.name} -> datastore of {target.name}"
+        certificate = certificates.get((source.name, target.name))
+        if certificate is None or certificate.verified is None:
+            problem = certificate.problem if certificate else ""
+            gaps.append(Finding(subject, "a server certificate to verify", problem or "none was observed"))
+            continue
+        examined += 1
+        if not certificate.verified:
+            violations.append(
+                Finding(
+                    f"{subject} ({certificate.host})",
+                    f"a certificate valid for {certificate.host} from a CA that {source.name} trusts",
+                    f"{certificate.problem or 'verification failed'}; valid for "
+                    f"{format_list(certificate.names) or 'no name'}, issued by {certificate.issuer or 'an unknown CA'}",
+                    _verification_cause(certificate),
+                )
+            )
+    return conclude(
+        expected="remote clusters can verify every datastore's certificate for the configured host name",
+        examined=examined,
+        what="server certificate verifications",
+        measured=format_values(f"{c.host} until {c.not_after or 'an unknown date'}" for c in certificates.values()),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+@requirement("MESH-CP-007")
+def test_clusters_trust_remote_cas(plan: Plan, federation: Federation) -> Verdict:
+    """Verify that all clusters trust a common CA or each other's CAs (MESH-CP-007)."""
+    settings = [setting for setting in federation.settings if setting.remote in regions_by_mesh_name(plan)]
+    with_ca = [setting for setting in settings if setting.trusted]
+    verified = {(item.seen_from, item.region) for item in federation.certificates if item.verified}
+    trust_counts = Counter(fingerprint for setting in with_ca for fingerprint in set(setting.trusted))
+    common, number = max(trust_counts.items(), key=lambda item: (item[1], item[0]), default=("", 0))
+    regions = regions_by_mesh_name(plan)
+    unproven = [
+        setting
+        for setting in with_ca
+        if number < len(with_ca) and (setting.region, regions[setting.remote].name) not in verified
+    ]
+    outliers = [setting for setting in unproven if common not in setting.trusted]
+    return conclude(
+        expected="all clusters trust a common CA or each other's CAs",
+        examined=len(with_ca),
+        what="remote cluster configurations",
+        measured=format_values(map(_abbreviate, trust_counts), "CA"),
+        violations=[
+            Finding(
+                f"{setting.region}: configuration for {setting.remote}",
+                f"the CA that {number} of {len(with_ca)} configurations trust ({_abbreviate(common)})",
+                f"trusts {format_list(map(_abbreviate, setting.trusted))}",
+                "the cluster was installed with its own CA, and CA certificates were not exchanged",
+            )
+            for setting in outliers
+        ],
+        gaps=[
+            *gap_findings(federation.gaps, "settings", "certificates"),
+            *missing_region_gaps(plan, (setting.region for setting in settings), "its trusted CAs"),
+            *(
+                Finding(f"{setting.region}: configuration for {setting.remote}", "a trusted CA", "none was observed")
+                for setting in settings
+                if not setting.trusted
+            ),
+            *(
+                Finding(f"{setting.region}: configuration for {setting.remote}", "its CA to be trusted", "not verified")
+                for setting in unproven
+                if not outliers and regions[setting.remote].name != setting.region
+            ),
+        ],
+    )
+
+
+@requirement("MESH-CP-009")
+def test_credentials_are_present(plan: Plan, federation: Federation) -> Verdict:
+    """Verify that every remote cluster configuration has a CA and a key pair or token (MESH-CP-009)."""
+    regions = regions_by_mesh_name(plan)
+    settings = [
+        setting
+        for setting in federation.settings
+        if setting.remote in regions and regions[setting.remote].name != setting.region
+    ]
+    return conclude(
+        expected="every cluster has a CA certificate and client credentials for each remote cluster",
+        examined=len(settings),
+        what="remote cluster configurations",
+        measured=format_values(name for setting in settings for name in setting.credentials or ()),
+        violations=[
+            Finding(
+                f"{setting.region}: configuration for {setting.remote}",
+                "a CA certificate, and a client key pair or a token",
+                f"no {' and no '.join(missing)}"
+                + (f"; found {format_list(setting.credentials)}" if setting.credentials else ""),
+                "a Secret is missing or empty",
+            )
+            for setting in settings
+            if setting.credentials is not None and (missing := _missing_credentials(setting.credentials))
+        ],
+        gaps=[
+            *gap_findings(federation.gaps, "settings"),
+            *missing_region_gaps(plan, (setting.region for setting in settings), "its remote cluster credentials"),
+            *(
+                Finding(f"{setting.region}: configuration for {setting.remote}", "credentials", "not observed")
+                for setting in settings
+                if setting.credentials is None
+            ),
+        ],
+    )
+
+
+@requirement("MESH-CP-013")
+def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
+    """Verify that the Cluster Mesh kvstore does not use the ports of k3s' embedded etcd (MESH-CP-013)."""
+    nodes = planned_nodes(plan, inventory)
+    members = {(node.region, node.name): node for node in nodes if node.label(ETCD_ROLE) is not None}
+    expected = "only Kubernetes' etcd uses TCP 2379 and 2380 on etcd nodes"
+    if not plan.has_embedded_etcd:
+        return not_applicable(expected, _NO_EMBEDDED_ETCD)
+    violations = [
+        Finding(
+            f"pod {pod.namespace}/{pod.name} on {qualify_name((pod.region, pod.node))}",
+            f"host ports other than {format_list(sorted(ETCD_PORTS))}",
+            f"host port {format_list(conflicts)}",
+            "ServiceLB binds the port of the kvstore's LoadBalancer Service on every node; use a NodePort",
+        )
+        for pod in inventory.pods
+        if pod.node is not None
+        and (pod.region, pod.node) in members
+        and ETCD_COMPONENT not in pod.labels
+        and (conflicts := sorted(ETCD_PORTS & set(pod.host_ports)))
+    ]
+    owners = {node.internal_ip: node for node in members.values()}
+    violations += [
+        Finding(
+            f"{setting.region}: configuration for {setting.remote}",
+            "a port that Kubernetes' etcd does not use",
+            f"port {setting.port} of {qualify_name((owner.region, owner.name))} ({address})",
+            "agents connect to Kubernetes' etcd instead of the kvstore",
+        )
+        for setting in federation.settings
+        for address in setting.addresses
+        if setting.port in ETCD_PORTS and (owner := owners.get(address)) is not None
+    ]
+    return conclude(
+        expected=expected,
+        examined=len(members),
+        what="etcd nodes",
+        measured=format_values((setting.port for setting in federation.settings), "datastore ports"),
+        violations=violations,
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *gap_findings(federation.gaps, "settings"),
+            *missing_region_gaps(plan, (node.region for node in nodes), "its nodes"),
+        ],
+    )
+
+
+@requirement("MESH-CP-019")
+def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that all k3s servers are etcd voters and that quorum survives the loss of one (MESH-CP-019)."""
+    nodes = planned_nodes(plan, inventory)
+    expected = "all k3s servers are voting etcd members, and quorum survives the loss of one"
+    if not plan.has_embedded_etcd:
+        return not_applicable(expected, _NO_EMBEDDED_ETCD)
+    violations: list[Finding] = []
+    gaps = gap_findings(inventory.gaps) + missing_region_gaps(plan, (node.region for node in nodes), "its nodes")
+    examined = 0
+    for region in plan.regions:
+        servers = [node for node in nodes if node.region == region.name and _is_server(node)]
+        examined += len(servers)
+        if not servers:
+            if any(node.region == region.name for node in nodes):
+                violations.append(Finding(f"cluster {region.name}", "servers with embedded etcd", "no server nodes"))
+            continue
+        voters = [node for node in servers if dict(node.conditions).get(ETCD_VOTER) == "True"]
+        violations += [
+            Finding(
+                f"server {qualify_name((node.region, node.name))}",
+                "a voting member of its cluster's etcd",
+                _membership(node),
+                "the server did not join the etcd cluster, or is still a learner",
+            )
+            for node in servers
+            if node not in voters and (node.label(ETCD_ROLE) is None or node.conditions)
+        ]
+        gaps += [
+            Finding(f"server {qualify_name((node.region, node.name))}", f"condition {ETCD_VOTER}", "no node conditions")
+            for node in servers
+            if node not in voters and node.label(ETCD_ROLE) is not None and not node.conditions
+        ]
+        ready = sum(node.ready for node in voters)
+        quorum = len(voters) // 2 + 1
+        if voters and ready <= quorum:
+            violations.append(
+                Finding(
+                    f"etcd of {region.name}",
+                    "quorum after the loss of one more member",
+                    f"{pluralize(len(voters), 'voting member')}, {ready} of them Ready, {quorum} needed",
+                    "the loss of one more server stops the cluster's control plane",
+                )
+            )
+    return conclude(
+        expected=expected,
+        examined=examined,
+        what="k3s servers",
+        measured=format_counts((node.region for node in nodes if _is_server(node) and node.ready), "Ready voters in"),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def _severity(trial: AccessTrial) -> tuple[bool, bool]:
+    """Sort the expected result first, then an unknown one, then a denied read or an allowed write."""
+    return trial.allowed is (trial.access is AccessKind.WRITE), trial.allowed is None
+
+
+def _detail_suffix(trial: AccessTrial) -> str:
+    return f" ({trial.detail})" if trial.detail else ""
+
+
+def _abbreviate(fingerprint: str) -> str:
+    return f"{fingerprint[:16]}…" if len(fingerprint) > 16 else fingerprint
+
+
+def _missing_credentials(credentials: tuple[str, ...]) -> list[str]:
+    present = set(credentials)
+    missing = [] if "ca" in present else ["ca"]
+    return (
+        missing if "token" in present else [*missing, *(name for name in ("certificate", "key") if name not in present)]
+    )
+
+
+def _verification_cause(certificate: DatastoreCertificate) -> str | None:
+    if not _matches_san(certificate.host, certificate.names):
+        return "the configured host name is not among the certificate's SANs"
+    if "expired" in certificate.problem:
+        return f"the certificate has expired ({certificate.not_after})"
+    if "not valid before" in certificate.problem:
+        return "the certificate is not valid yet: check the clock of its issuer"
+    return "the connecting cluster does not trust the issuing CA"
+
+
+def _matches_san(host: str, names: Iterable[str]) -> bool:
+    """Return whether a SAN matches the host; a wildcard matches exactly one label (RFC 6125)."""
+    parent = host.partition(".")[2]
+    return any(name.lower() in (host.lower(), f"*.{parent.lower()}") for name in names)
+
+
+def _is_server(node: Node) -> bool:
+    return any(node.label(role) is not None for role in (*SERVER_ROLES, ETCD_ROLE))
+
+
+def _membership(node: Node) -> str:
+    if node.label(ETCD_ROLE) is None:
+        return f"no {ETCD_ROLE} label"
+    return f"{ETCD_VOTER} is {dict(node.conditions).get(ETCD_VOTER, 'not set')}"

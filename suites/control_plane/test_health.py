@@ -1,23 +1,271 @@
-"""Mesh control plane: BGP session state, BGP peers and cilium-health probes."""
+"""Verify CNI component health, datapath consistency, version skew and the absence of other CNIs (MESH-CP)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.control_plane.sync import judge_node_health
-from meshproof.analysis.routing.bgp import judge_declared_peers, judge_sessions_established
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+
+from meshproof import requirement
+from meshproof.analysis.cni_state import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
+from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.facts import (
+    Component,
+    Components,
+    Datapath,
+    Inventory,
+    Pod,
+)
+from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.formatting import format_list, missing_region_gaps, qualify_name
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_counts, format_values
+from meshproof.model.plan import Cni, Plan
+from meshproof.model.verdict import Finding, Verdict, conclude
+
+MAX_MINOR_SKEW = 1
+"""The minor version skew allowed between clusters, as during an upgrade."""
+
+_VERSION = re.compile(r"v?(\d+)\.(\d+)")
+
+PLUGIN_PODS = {
+    "aws-node": "the AWS VPC CNI",
+    "antrea-agent": "Antrea",
+    "calico-node": "Calico",
+    "canal": "Canal",
+    "cilium": "Cilium",
+    "kindnet": "kindnet",
+    "kube-flannel": "Flannel",
+    "kube-ovn-cni": "Kube-OVN",
+    "kube-router": "kube-router",
+    "weave-net": "Weave Net",
+}
+"""CNI plugins by DaemonSet name, which prefixes their pod names."""
+
+PLUGIN_NAMES = {Cni.CALICO_BGP: "Calico", Cni.CILIUM_CLUSTERMESH: "Cilium", Cni.NATIVE: "the native CNI"}
+OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
+"""Plugins that conflict with native routing. The others may be the native CNI, or only enforce NetworkPolicy."""
 
 
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("MESH-CP-015")
-def test_all_sessions_are_established(plan, facts, require):
-    require(judge_sessions_established(plan, facts.inventory, facts.routing))
+@requirement("MESH-CP-001")
+def test_components_are_healthy(plan: Plan, components: Components) -> Verdict:
+    """Verify that every CNI component is present, healthy and has all replicas ready (MESH-CP-001)."""
+    planned = {region.name for region in plan.regions}
+    installed = [item for item in components.components if item.region in planned]
+    present: defaultdict[str, set[str]] = defaultdict(set)
+    for item in installed:
+        if not _is_node_agent(item):
+            present[item.name].add(item.region)
+    observed_regions = {item.region for item in installed}
+    incomplete = {gap.region for gap in components.gaps}
+    violations = [
+        Finding(f"{item.name} in {item.region}", expected, observed, cause, _problem_layer(observed))
+        for item in installed
+        for expected, observed, cause in _health_problems(item)
+    ]
+    violations += [
+        Finding(
+            f"{name} in {region}",
+            "installed, as in the other clusters",
+            "not found",
+            f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
+        )
+        for name, regions in sorted(present.items())
+        for region in sorted(observed_regions - regions - incomplete)
+        if 2 * len(regions) > len(observed_regions)
+    ]
+    return conclude(
+        expected="the CNI components are healthy in every cluster",
+        examined=len(installed),
+        what="CNI components",
+        measured=format_counts(f"{item.name.partition(' on ')[0]} {item.version}".strip() for item in installed),
+        violations=violations,
+        gaps=[
+            *gap_findings(components.gaps),
+            *missing_region_gaps(plan, observed_regions, "its components"),
+            *(
+                Finding(f"{item.name} in {item.region}", "a health status", item.message or "no status reported")
+                for item in installed
+                if item.healthy is None and item.ready is None
+            ),
+        ],
+    )
 
 
-@pytest.mark.needs("tunnel-map")
-@pytest.mark.requirement("MESH-CP-015")
-def test_agents_reach_all_nodes(plan, facts, require):
-    require(judge_node_health(plan, facts.inventory, facts.federation))
+@requirement("MESH-CP-014")
+def test_datapaths_match(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
+    """Verify that all nodes use the same datapath settings and compatible versions (MESH-CP-014)."""
+    planned = {region.name for region in plan.regions}
+    datapaths = [item for item in components.datapaths if item.region in planned]
+    settings = Counter(_describe_datapath(item) for item in datapaths)
+    prevailing = max(settings, key=lambda setting: (settings[setting], setting), default="")
+    outliers: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
+    for item in datapaths:
+        if _describe_datapath(item) != prevailing:
+            outliers[_describe_datapath(item)].append((item.region, item.node))
+    observed = {(item.region, item.node) for item in datapaths}
+    versions, remarks, unknown = _compare_versions(plan, components)
+    return conclude(
+        expected=f"all nodes use the same datapath{f' ({prevailing})' if prevailing else ''} and compatible versions",
+        examined=len(datapaths),
+        what="node datapaths",
+        measured=prevailing,
+        violations=[
+            *(
+                Finding(
+                    describe_nodes(nodes, inventory),
+                    f"{prevailing}, as on {settings[prevailing]} of {len(datapaths)} nodes",
+                    setting,
+                    "nodes with different tunnel settings cannot decapsulate each other's packets",
+                )
+                for setting, nodes in sorted(outliers.items())
+            ),
+            *versions,
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(
+                node_gap(node, "its datapath settings", components.gaps)
+                for node in planned_nodes(plan, inventory)
+                if (node.region, node.name) not in observed
+            ),
+            *unknown,
+        ],
+        warnings=remarks,
+    )
 
 
-@pytest.mark.requirement("MESH-CP-016")
-def test_sessions_are_with_declared_peers(plan, facts, require):
-    require(judge_declared_peers(plan, facts.inventory, facts.configuration, facts.routing))
+@requirement("MESH-CP-017")
+def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
+    """Verify that no node has interfaces, pods or settings of a second CNI plugin (MESH-CP-017)."""
+    nodes = planned_nodes(plan, inventory)
+    observed = {(item.region, item.node): item for item in components.datapaths}
+    violations = [
+        Finding(
+            f"node {qualify_name(key)}",
+            "no interfaces of another CNI plugin",
+            format_list(item.foreign_devices),
+            "another CNI plugin is running, or left its interfaces behind",
+        )
+        for key, item in sorted(observed.items())
+        if item.foreign_devices
+    ]
+    violations += [
+        Finding(
+            f"pod {pod.namespace}/{pod.name} on {qualify_name((pod.region, pod.node or 'no node'))}",
+            "no other CNI plugin",
+            f"a pod of {plugin}",
+            "two CNI plugins allocate addresses and install routes on the same node",
+        )
+        for pod in inventory.pods
+        if (plugin := _plugin(pod)) is not None
+        and (plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != PLUGIN_NAMES[plan.cni])
+    ]
+    for node in nodes:
+        flannel = [name for name, _ in node.annotations if name.startswith(FLANNEL_ANNOTATION)]
+        arguments = dict(node.annotations).get(K3S_ARGUMENTS, "")
+        missing_flags = [(problem, flag) for pattern, problem, flag in K3S_REQUIRED if not pattern.search(arguments)]
+        subject = f"node {qualify_name((node.region, node.name))}"
+        if flannel:
+            violations.append(
+                Finding(subject, "no Flannel annotation", f"annotation {flannel[0]}", "Flannel is running")
+            )
+        if '"server"' in arguments:
+            violations += [
+                Finding(subject, f"started with {flag}", problem, "k3s was installed with its default CNI")
+                for problem, flag in missing_flags
+            ]
+    return conclude(
+        expected=f"{PLUGIN_NAMES[plan.cni]} is the only CNI plugin on every node",
+        examined=sum((node.region, node.name) in observed for node in nodes),
+        what="nodes",
+        measured=format_values(
+            (name for item in observed.values() for name in item.foreign_devices), "foreign devices:"
+        ),
+        violations=violations,
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(
+                node_gap(node, "its network interfaces", components.gaps)
+                for node in nodes
+                if (node.region, node.name) not in observed
+            ),
+        ],
+    )
+
+
+def _is_node_agent(item: Component) -> bool:
+    return " on " in item.name
+
+
+def _health_problems(item: Component) -> list[tuple[str, str, str | None]]:
+    message = f" ({item.message})" if item.message else ""
+    if item.desired == 0 and not _is_node_agent(item):
+        return [("at least 1 replica", f"0 replicas desired{message}", "it is scaled to zero or selects no node")]
+    if item.desired is not None and (item.ready or 0) < item.desired:
+        observed = f"{item.ready or 0} of {item.desired} replicas ready{message}"
+        return [(f"{item.desired} replicas ready", observed, "its pods are missing or not Ready")]
+    if item.healthy is False:
+        return [("healthy", item.message or "unhealthy", None)]
+    return []
+
+
+def _problem_layer(observed: str) -> Layer:
+    """Attribute readiness failures that mention BGP to the session layer."""
+    return Layer.SESSION if re.search(r"\bBGP\b", observed) else Layer.CONTROL
+
+
+def _describe_datapath(item: Datapath) -> str:
+    parts = [item.routing, item.encapsulation]
+    if item.port is not None:
+        parts.append(f"port {item.port}")
+    if item.vni is not None:
+        parts.append(f"VNI {item.vni}")
+    return " ".join(parts)
+
+
+def _compare_versions(plan: Plan, components: Components) -> tuple[list[Finding], list[str], list[Finding]]:
+    """Return violations (excessive skew), remarks (allowed skew) and gaps (unknown versions)."""
+    by_name: defaultdict[str, defaultdict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
+    known = set()
+    for item in components.components:
+        if item.version:
+            by_name[item.name.partition(" on ")[0]][item.version].add(item.region)
+            known.add(item.region)
+    violations: list[Finding] = []
+    remarks: list[str] = []
+    unknown = missing_region_gaps(plan, known, "the versions of its components")
+    for name, by_version in sorted(by_name.items()):
+        if len(by_version) < 2:
+            continue
+        text = format_list(
+            f"{version} in {format_list(sorted(regions))}" for version, regions in sorted(by_version.items())
+        )
+        if _compatible(by_version):
+            remarks.append(f"{name} versions differ: {text}")
+            if not all(map(_VERSION.match, by_version)):
+                unknown.append(Finding(name, "comparable version numbers", text))
+        else:
+            violations.append(
+                Finding(
+                    name,
+                    f"a skew of at most {MAX_MINOR_SKEW} minor version",
+                    text,
+                    "an upgrade was not completed in all clusters",
+                    Layer.CONTROL,
+                )
+            )
+    return violations, remarks, unknown
+
+
+def _compatible(versions: Iterable[str]) -> bool:
+    numbers = [tuple(map(int, match.groups())) for text in versions if (match := _VERSION.match(text))]
+    majors, minors = {number[0] for number in numbers}, [number[1] for number in numbers]
+    return len(majors) <= 1 and (not minors or max(minors) - min(minors) <= MAX_MINOR_SKEW)
+
+
+def _plugin(pod: Pod) -> str | None:
+    """Return the CNI plugin whose node agent this pod is, or None."""
+    if not pod.host_network:
+        return None
+    return next((plugin for name, plugin in PLUGIN_PODS.items() if pod.name.startswith(f"{name}-")), None)

@@ -1,13 +1,19 @@
 """Mesh control plane: traffic during, and convergence after, an outage of Typha or clustermesh-apiserver."""
 
+from __future__ import annotations
+
 import time
+from collections.abc import Callable
 from datetime import timedelta
 
-import pytest
-
-from meshproof.analysis.routing.convergence import judge_convergence
-from meshproof.model.plan import mesh_name
-from meshproof.scenarios.control_plane_outage import connected_to, in_ipcache
+from meshproof import requirement
+from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.model.plan import Plan, mesh_name
+from meshproof.model.verdict import Verdict
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.scenarios.control_plane_outage import ControlPlaneOutage, connected_to, in_ipcache
+from meshproof.scenarios.pod_churn import Condition, PodChurn
+from meshproof.storage.evidence import Evidence
 
 WATCH_DURATION = timedelta(seconds=3)
 """Long enough for every agent to detect the outage."""
@@ -18,9 +24,10 @@ MAX_POD_ATTEMPTS = 3
 CAUSE = "the datapath depends on the control plane of another cluster"
 
 
-@pytest.mark.disruptive
-@pytest.mark.requirement("MESH-CP-010")
-def test_traffic_continues_during_outage(plan, churn, control_plane, evidence, require):
+@requirement("MESH-CP-010", disruptive=True)
+def test_traffic_continues_during_outage(
+    plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
+) -> Verdict:
     failed = plan.regions[-1]
     watches = [
         (
@@ -38,18 +45,16 @@ def test_traffic_continues_during_outage(plan, churn, control_plane, evidence, r
             churn.watch(watches, duration=WATCH_DURATION, cause=CAUSE)
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            f"pods of all clusters remain reachable while the control plane of {failed.name} is down",
-            churn.history,
-        )
+    return check_convergence(
+        f"pods of all clusters remain reachable while the control plane of {failed.name} is down",
+        churn.history,
     )
 
 
-@pytest.mark.disruptive
-@pytest.mark.needs("tunnel-map")
-@pytest.mark.requirement("MESH-CP-010")
-def test_other_clusters_stay_connected(plan, churn, control_plane, evidence, require):
+@requirement("MESH-CP-010", needs=["tunnel-map"], disruptive=True)
+def test_other_clusters_stay_connected(
+    plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
+) -> Verdict:
     failed = plan.regions[-1]
     watches = [
         (
@@ -67,32 +72,28 @@ def test_other_clusters_stay_connected(plan, churn, control_plane, evidence, req
             churn.watch(watches, duration=WATCH_DURATION, cause="agents drop all remote clusters when one fails")
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            f"the other clusters stay connected to each other while the control plane of {failed.name} is down",
-            churn.history,
-        )
+    return check_convergence(
+        f"the other clusters stay connected to each other while the control plane of {failed.name} is down",
+        churn.history,
     )
 
 
-@pytest.mark.disruptive
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("MESH-CP-011")
-def test_new_pod_is_reachable_after_recovery(plan, churn, control_plane, evidence, require):
+@requirement("MESH-CP-011", needs=["bgp"], disruptive=True)
+def test_new_pod_is_reachable_after_recovery(
+    plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
+) -> Verdict:
     create_pod_during_outage(plan, churn, control_plane, churn.reachable, "is reachable from remote clusters")
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            describe_expectation(plan, "remote pods reach a pod created during the outage"), churn.history
-        )
+    return check_convergence(
+        describe_expectation(plan, "remote pods reach a pod created during the outage"), churn.history
     )
 
 
-@pytest.mark.disruptive
-@pytest.mark.needs("tunnel-map")
-@pytest.mark.requirement("MESH-CP-011")
-def test_ipcache_converges_after_recovery(plan, churn, control_plane, evidence, require):
+@requirement("MESH-CP-011", needs=["tunnel-map"], disruptive=True)
+def test_ipcache_converges_after_recovery(
+    plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
+) -> Verdict:
     create_pod_during_outage(
         plan,
         churn,
@@ -103,14 +104,20 @@ def test_ipcache_converges_after_recovery(plan, churn, control_plane, evidence, 
     )
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            describe_expectation(plan, "remote ipcaches have a pod created during the outage"), churn.history
-        )
+    return check_convergence(
+        describe_expectation(plan, "remote ipcaches have a pod created during the outage"), churn.history
     )
 
 
-def create_pod_during_outage(plan, churn, control_plane, condition, description, *, initially_false=False):
+def create_pod_during_outage(
+    plan: Plan,
+    churn: PodChurn,
+    control_plane: ControlPlaneOutage,
+    condition: Callable[[ProbePod], Condition],
+    description: str,
+    *,
+    initially_false: bool = False,
+) -> None:
     """Create a pod while its control plane is down, and wait for `condition(pod)` on remote nodes after recovery.
 
     With `initially_false`, the condition must not hold during the outage, because a stale entry would prove nothing.
@@ -142,5 +149,5 @@ def create_pod_during_outage(plan, churn, control_plane, condition, description,
     )
 
 
-def describe_expectation(plan, outcome):
+def describe_expectation(plan: Plan, outcome: str) -> str:
     return f"within {plan.budgets.convergence.total_seconds():g} s of control plane recovery, {outcome}"

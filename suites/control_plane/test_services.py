@@ -1,54 +1,49 @@
 """Mesh control plane: global (Cilium) and federated (Calico) Services."""
 
+from __future__ import annotations
+
 import time
+from collections.abc import Sequence
+from datetime import timedelta
 
-import pytest
-
-from meshproof.analysis.control_plane.global_services import (
-    NEEDS_CONTROLLER,
-    judge_global_services,
-    judge_load_balancing,
-    ready_remotes,
-    supports_global_services,
+from meshproof import requirement
+from meshproof.analysis.cni_state import NEEDS_CONTROLLER, ready_remotes, supports_global_services
+from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.model.facts import (
+    Federation,
 )
-from meshproof.analysis.routing.convergence import judge_convergence
-from meshproof.model.plan import mesh_name
-from meshproof.model.verdict import not_tested
+from meshproof.model.plan import Plan, RegionPlan, mesh_name
+from meshproof.model.verdict import Verdict, not_tested
 from meshproof.probes.runtime.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.scenarios.global_service import GlobalServiceScenario
+from meshproof.scenarios.pod_churn import PodChurn
+from meshproof.storage.evidence import Evidence
 
 
-@pytest.mark.supplementary
-@pytest.mark.requirement("MESH-CP-018")
-def test_global_services_span_clusters(plan, facts, require):
-    require(judge_global_services(plan, facts.federation))
-
-
-@pytest.mark.requirement("MESH-CP-018")
-@pytest.mark.tested_if("the clusters run Cilium, or Calico's federated Services controller")
-def test_connections_reach_all_clusters(plan, facts, require):
-    require(judge_load_balancing(plan, facts.federation))
-
-
-@pytest.mark.requirement("MESH-CP-018")
-def test_deleted_backend_is_withdrawn(plan, facts, churn, global_service, evidence, require):
+@requirement("MESH-CP-018")
+def test_deleted_backend_is_withdrawn(
+    plan: Plan, federation: Federation, churn: PodChurn, global_service: GlobalServiceScenario, evidence: Evidence
+) -> Verdict:
     region, budget = plan.regions[-1].name, plan.budgets.convergence
     expected = (
         f"within {budget.total_seconds():g} s of deleting a global Service's last backend in {region}, remote "
         "clusters have removed it, and connections that succeeded before succeed again"
     )
-    if not supports_global_services(facts.federation):
-        require(not_tested(expected, NEEDS_CONTROLLER))
-        return
-    observers = connected_observers(facts.federation, plan.regions[-1], churn.remote_observers(outside=region))
+    if not supports_global_services(federation):
+        return not_tested(expected, NEEDS_CONTROLLER)
+    observers = connected_observers(federation, plan.regions[-1], churn.remote_observers(outside=region))
     pod = churn.start(region, churn.probe_pods(on_host=False, inside=region)[-1].node)
     if global_service.create(region):
         delete_backend(churn, global_service, pod, observers, budget)
 
     churn.save_evidence(evidence)
-    require(judge_convergence(expected, churn.history))
+    return check_convergence(expected, churn.history)
 
 
-def delete_backend(churn, service, pod, observers, budget):
+def delete_backend(
+    churn: PodChurn, service: GlobalServiceScenario, pod: ProbePod, observers: Sequence[ProbePod], budget: timedelta
+) -> None:
     """Delete a region's only backend, then wait until remote nodes remove it and connections stop failing."""
     subject = f"backend {pod.address} of the global test Service in {pod.region}"
     has_backend, fails = service.has_backend(pod), service.loses_connections(pod)
@@ -69,7 +64,7 @@ def delete_backend(churn, service, pod, observers, budget):
     churn.await_convergence(subject, observers, fails, appears=False, budget=budget, cause=cause, since=deleted_at)
 
 
-def connected_observers(federation, region, observers):
+def connected_observers(federation: Federation, region: RegionPlan, observers: Sequence[ProbePod]) -> list[ProbePod]:
     """Return the observers that are connected to the region. MESH-CP-002 reports the others."""
     return [
         observer

@@ -1,54 +1,587 @@
-"""DNS: the CoreDNS configuration that forwards zones between clusters."""
+"""Verify the DNS configuration that forwards zones between clusters (NET-DNS)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.dns.config import (
-    judge_cache_ttls,
-    judge_dns_redundancy,
-    judge_forward_persistence,
-    judge_forwarded_zones,
-    judge_own_zone,
-    judge_servers,
-    judge_upstreams,
-    judge_zone_names,
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
+from ipaddress import IPv4Address
+from posixpath import dirname
+
+from meshproof import requirement
+from meshproof.analysis.dns.coredns import (
+    Forward,
+    QueryHandling,
+    ZoneForward,
+    kubernetes_ttl,
+    max_cache_seconds,
+    trace_query,
+    unmodeled_source,
+    zone_forwards,
+)
+from meshproof.analysis.dns.forwarding import (
+    RemoteForward,
+    all_corefiles,
+    planned_forwards,
+    remote_forward,
+    server_corefiles,
+    stays_in_cluster,
+    trace_from_pod,
+)
+from meshproof.analysis.dns.zones import (
+    DEFINITIVE_RCODES,
+    cluster_domain_of,
+    describe_dns_response,
+    domain_owner,
+    namespace_of,
+    zone_namespace,
+    zone_of,
+)
+from meshproof.analysis.parsers.corefile import Corefile
+from meshproof.analysis.reachability.service_samples import check_samples
+from meshproof.model.facts import (
+    Dns,
+    DnsFrontend,
+    DnsResponse,
+    ProbeOutcome,
+    ProbeProtocol,
+    SampleKind,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import Plan
+from meshproof.model.suggestions import did_you_mean
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+MIN_DNS_NODES = 2
+
+_NO_FORWARDING = not_applicable(
+    "remote zones are forwarded", "remote names come from the Multi-Cluster Services API (regions[].clusterset_id)"
 )
 
 
-@pytest.mark.requirement("NET-DNS-001")
-def test_remote_zones_are_forwarded(plan, facts, require):
-    require(judge_forwarded_zones(plan, facts.dns))
+@requirement("NET-DNS-001")
+def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that every cluster forwards exactly the zones of the other regions (NET-DNS-001)."""
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    corefiles = server_corefiles(dns)
+    violations: list[Finding] = []
+    gaps = _config_gaps(plan, dns)
+    for region, other in plan.ordered_pairs():
+        if region.name not in corefiles or remote_forward(plan, dns, region.name, other.name):
+            continue
+        zone = zone_of(plan, other.name)
+        subject, expected = f"cluster {region.name}: zone {zone}", f"to be forwarded to {other.name}"
+        match = trace_from_pod(dns, region.name, f"name.{zone}")[-1]
+        if reason := _why_undecidable(plan, dns, region.name, other.name, match):
+            gaps.append(Finding(subject, expected, reason))
+        elif match.zone == zone or domain_owner(plan, match.zone or ".") == other.name:
+            violations.append(Finding(subject, expected, _describe_handling(match)))
+        else:
+            violations.append(Finding(subject, expected, "no server block", _describe_handling(match)))
+    return conclude(
+        expected="every cluster forwards the zones of exactly the other regions",
+        examined=len(corefiles),
+        what="Corefiles",
+        measured=format_groups((region.name, rule.zone) for region, _, rule in planned_forwards(plan, dns)),
+        violations=dict.fromkeys((*violations, *_unplanned_forwards(plan, dns))),
+        gaps=gaps + _unread_imports(dns),
+    )
 
 
-@pytest.mark.requirement("NET-DNS-002")
-def test_no_cluster_forwards_its_own_zone(plan, facts, require):
-    require(judge_own_zone(plan, facts.dns))
+def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: QueryHandling) -> str:
+    """Return why a missing forward is no proof of a fault, or ""."""
+    zone = zone_of(plan, owner)
+    if zone == zone_of(plan, region):
+        return "both regions have this zone: set regions[].cluster_domain or clusterset_id"
+    if match.zone != zone and any(corefile.unread for name, corefile in all_corefiles(dns) if name == region):
+        return "no server block in the part of the configuration that was evaluated"
+    if source := unmodeled_source(match):
+        return f"resolving remote zones with the {source.name} plugin ({source.position}) is not supported"
+    if match.forward and domain_owner(plan, zone) and _resolves(dns, region, owner):
+        return _describe_resolver(match.forward)
+    return ""
 
 
-@pytest.mark.requirement("NET-DNS-003")
-def test_zones_match_namespaces(plan, facts, require):
-    require(judge_zone_names(plan, facts.dns))
+def _resolves(dns: Dns, region: str, owner: str) -> bool:
+    return any(each.addresses for each in dns.responses if (each.source.region, each.region) == (region, owner))
 
 
-@pytest.mark.requirement("NET-DNS-004")
-def test_servers_accept_corefile(plan, facts, require):
-    require(judge_servers(plan, facts.dns))
+def _describe_resolver(forward: Forward) -> str:
+    return f"resolved through {_format_upstreams(forward)}, whose configuration cannot be read"
 
 
-@pytest.mark.requirement("NET-DNS-005")
-def test_upstreams_respond(plan, facts, require):
-    require(judge_upstreams(plan, facts.dns))
+def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> bool:
+    """Return whether the zone resolves although no upstream belongs to a cluster.
+
+    The upstreams are then a resolver or a load balancer that no Service describes. One that does not respond is stale.
+    """
+    known = {each.address for each in dns.frontends} | {each.address for each in dns.servers}
+    direct = _direct_responses(dns)
+    return _resolves(dns, region, owner) and all(
+        target[0] not in known and any(each.code in DEFINITIVE_RCODES for each in direct.get((region, target), ()))
+        for target in forward.targets
+    )
 
 
-@pytest.mark.requirement("NET-DNS-011")
-def test_caches_expire_within_budget(plan, facts, require):
-    require(judge_cache_ttls(plan, facts.dns))
+def _unplanned_forwards(plan: Plan, dns: Dns) -> Iterator[Finding]:
+    """A region that has a cluster domain to itself may share all of it."""
+    for region, rule in _cluster_zone_forwards(plan, dns):
+        planned = sorted(zone_of(plan, other.name) for other in plan.others(region))
+        if rule.zone not in (*planned, zone_of(plan, region)) and domain_owner(plan, rule.zone) in (None, region):
+            yield Finding(
+                f"cluster {region}: zone {rule.zone}",
+                f"only the zones {format_list(planned)} to be forwarded",
+                f"unplanned forward at {rule.forward.position}",
+            )
 
 
-@pytest.mark.requirement("NET-DNS-014")
-def test_servers_and_upstreams_are_redundant(plan, facts, require):
-    require(judge_dns_redundancy(plan, facts.dns))
+@requirement("NET-DNS-002")
+def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that no cluster forwards its own zone and that there is no forwarding loop (NET-DNS-002)."""
+    corefiles = server_corefiles(dns)
+    violations: list[Finding] = []
+    warnings: list[str] = []
+    for region in plan.regions:
+        zone = zone_of(plan, region.name)
+        hops = trace_from_pod(dns, region.name, f"name.{zone}")
+        match = hops[-1] if hops else None
+        forward = match.forward if match else None
+        if forward and match and match.authority and match.authority.name == "kubernetes":
+            warnings.append(
+                f"cluster {region.name}: queries for nonexistent names in its own zone are forwarded to "
+                f"{_format_upstreams(forward)}, because `fallthrough` "
+                f"of the kubernetes plugin ({match.authority.position}) "
+                "is not limited to specific zones"
+            )
+        elif forward and not (corefiles[region.name].unread and match and match.zone == "."):
+            violations.append(
+                Finding(
+                    f"cluster {region.name}: its own zone {zone}",
+                    "to be served by the kubernetes plugin",
+                    f"forwarded to {_format_upstreams(forward)} ({forward.position})",
+                    "local pod names do not resolve, or depend on another DNS server",
+                )
+            )
+    violations += _find_loops(plan, dns, corefiles)
+    return conclude(
+        expected="no cluster forwards queries for existing names of its own zone, and there is no forwarding loop",
+        examined=len(corefiles),
+        what="Corefiles",
+        measured=format_groups(((each.name, rule.zone) for each, _, rule in planned_forwards(plan, dns)), "forwards"),
+        violations=violations,
+        gaps=_config_gaps(plan, dns, "frontends") + _unread_imports(dns),
+        warnings=warnings,
+    )
 
 
-@pytest.mark.requirement("NET-DNS-016")
-def test_forwarding_config_is_persistent(plan, facts, require):
-    require(judge_forward_persistence(plan, facts.dns))
+@requirement("NET-DNS-003")
+def test_zones_match_namespaces(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that every forwarded zone matches an existing namespace of its region (NET-DNS-003)."""
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    namespaces, forwards = dict(dns.namespaces), _cluster_zone_forwards(plan, dns)
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    for region, rule in forwards:
+        subject, domain = (
+            f"cluster {region}: zone {rule.zone} ({rule.address.position})",
+            cluster_domain_of(plan, rule.zone),
+        )
+        owners = {namespace_of(plan, each.name): each.name for each in plan.regions if each.cluster_domain == domain}
+        name = zone_namespace(plan, rule.zone)
+        owner = domain_owner(plan, rule.zone) or owners.get(name)
+        if owner is None:
+            observed = f"namespace {name!r} is not planned for any region{did_you_mean(name, owners)}"
+            violations.append(Finding(subject, "to match the namespace of another region", observed))
+        elif owner not in namespaces:
+            gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
+        elif (name := name or namespace_of(plan, owner)) not in namespaces[owner]:
+            violations.append(Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}"))
+    return conclude(
+        expected="every forwarded zone matches an existing namespace of its region",
+        examined=len(forwards),
+        what="forwarded zones",
+        measured=format_values(rule.zone for _, _, rule in planned_forwards(plan, dns)),
+        violations=violations,
+        gaps=gaps or _config_gaps(plan, dns, "namespaces") + _unread_imports(dns),
+    )
+
+
+@requirement("NET-DNS-016")
+def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that no controller reverts the ConfigMap that forwards remote zones (NET-DNS-016)."""
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    reconciled = {(region, rule.zone): reconciler for region, rule, reconciler in _reconciled_forwards(plan, dns)}
+    forwards = [(region.name, rule) for region, _, rule in planned_forwards(plan, dns)]
+    return conclude(
+        expected="remote zones are forwarded in a ConfigMap that neither k3s nor the add-on manager overwrites",
+        examined=len(forwards),
+        what="forwarded zones",
+        measured=format_groups((region, str(rule.forward.position)) for region, rule in forwards),
+        violations=[
+            Finding(
+                f"cluster {region}: zone {rule.zone} ({rule.forward.position})",
+                "a persistent server block",
+                f"defined in a ConfigMap that {reconciled[region, rule.zone]} overwrites",
+                "the next restart, upgrade or reconciliation removes the server block",
+            )
+            for region, rule in forwards
+            if (region, rule.zone) in reconciled
+        ],
+        gaps=_config_gaps(plan, dns) + _unread_imports(dns),
+    )
+
+
+@requirement("NET-DNS-004")
+def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
+    violations: list[Finding] = []
+    warnings: list[str] = []
+    for region, corefile in all_corefiles(dns):
+        for problem in corefile.problems:
+            if problem.fatal:
+                subject, cause = f"cluster {region}: {problem.position}", "the server cannot load this configuration"
+                violations.append(Finding(subject, "a configuration that the server accepts", problem.text, cause))
+            else:
+                warnings.append(f"cluster {region}: {problem}")
+    zones_at_risk: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+    for region, rule, reconciler in _reconciled_forwards(plan, dns):
+        zones_at_risk[region, reconciler].append(rule.zone)
+    warnings += [
+        f"cluster {region}: {reconciler} overwrites its ConfigMap, and then {format_list(zones)} "
+        f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
+        for (region, reconciler), zones in zones_at_risk.items()
+    ]
+    served = {server.region for server in dns.servers}
+    unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
+    violations += [
+        Finding(f"cluster {region.name}", "pods behind the DNS Service", "no DNS pods")
+        for region in plan.regions
+        if region.name not in served | unobserved
+    ]
+    for server in dns.servers:
+        subject = f"DNS server {server.region}/{server.pod}"
+        if not server.ready:
+            restarts = f", restarted {pluralize(server.restarts, 'time')}" if server.restarts else ""
+            violations.append(Finding(subject, "to be Ready", f"not Ready{restarts}", next(iter(server.errors), None)))
+        elif server.errors:
+            violations.append(
+                Finding(subject, "to load the Corefile", server.errors[0], "CoreDNS still uses the previous Corefile")
+            )
+    return conclude(
+        expected="every Corefile is valid, and the DNS servers are Ready and log no rejection of it",
+        examined=len(dns.servers),
+        what="DNS servers",
+        measured=format_counts((f"{each.region} {each.version}".strip() for each in dns.servers), "Ready in"),
+        violations=violations,
+        gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
+        warnings=warnings,
+    )
+
+
+@requirement("NET-DNS-005")
+def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    violations, warnings = check_samples(plan, (each for each in dns.samples if each.kind is SampleKind.UPSTREAM))
+    gaps: list[Finding] = []
+    examined = 0
+    direct = _direct_responses(dns)
+    for region, other, rule in planned_forwards(plan, dns):
+        subject = f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})"
+        usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
+        if not usable:
+            gaps.append(Finding(subject, f"the DNS addresses of {other.name} to be observed", "none was found"))
+        if _uses_intermediary(dns, region.name, other.name, rule.forward):
+            gaps.append(Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward)))
+            continue
+        protocol = ProbeProtocol.TCP if rule.forward.force_tcp else ProbeProtocol.UDP
+        for target in rule.forward.targets:
+            examined += 1
+            upstream_address = _format_target(target)
+            if usable and target not in usable and not _may_be_load_balancer(dns, other.name, target[0]):
+                addresses = format_list(map(_format_target, sorted(usable)))
+                violations.append(
+                    Finding(
+                        f"{subject} to {upstream_address}",
+                        f"a DNS address of {other.name}: {addresses}",
+                        _describe_wrong_upstream(dns, target),
+                    )
+                )
+                continue
+            responses = [each for each in direct.get((region.name, target), []) if each.protocol is protocol]
+            definitive = [response for response in responses if response.code in DEFINITIVE_RCODES]
+            if responses and not definitive:
+                violations.append(
+                    Finding(
+                        f"{subject} to {upstream_address}",
+                        "NOERROR or NXDOMAIN for a direct query",
+                        describe_dns_response(responses[0]),
+                    )
+                )
+            elif not responses:
+                gaps.append(Finding(f"{subject} to {upstream_address}", "a direct query", "not queried"))
+        gaps += _unsupported_upstreams(subject, rule.forward)
+        files = [upstream.file for upstream in rule.forward.upstreams if upstream.file]
+        violations += [Finding(subject, f"addresses of {other.name}", f"also forwarded to {text}") for text in files]
+    return conclude(
+        expected="every upstream is a current DNS address of the remote cluster and responds",
+        examined=examined,
+        what="upstreams",
+        measured=_describe_upstreams(plan, dns),
+        violations=violations,
+        gaps=[*gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
+        warnings=warnings,
+    )
+
+
+@requirement("NET-DNS-014")
+def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
+    gaps = _config_gaps(plan, dns, "frontends", "servers") + _unread_imports(dns)
+    violations: list[Finding] = []
+    examined = 0
+    for region, other, rule in planned_forwards(plan, dns):
+        frontends = _frontends(plan, dns, other.name)
+        virtual_ips = {frontend.address for frontend in frontends if frontend.internal or frontend.balancer}
+        nodes = {frontend.address for frontend in frontends} - virtual_ips
+        upstreams = {address for address, _ in rule.forward.targets}
+        examined += 1
+        if not frontends:
+            gaps.append(Finding(f"cluster {other.name}", f"a DNS address for {region.name}", "none was found"))
+            continue
+        if upstreams & virtual_ips or len(upstreams & nodes) >= MIN_DNS_NODES:
+            continue
+        if any(_may_be_load_balancer(dns, other.name, address) for address in upstreams):
+            continue
+        subject = f"cluster {region.name}: zone {rule.zone}"
+        if unsupported := _unsupported_upstreams(subject, rule.forward):
+            gaps += unsupported
+            continue
+        if _uses_intermediary(dns, region.name, other.name, rule.forward):
+            gaps.append(Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward)))
+            continue
+        violations.append(
+            Finding(
+                f"{subject} ({rule.forward.position})",
+                f"upstreams on at least {MIN_DNS_NODES} nodes of {other.name} ({len(nodes)} available)",
+                f"only {format_list(sorted(upstreams & nodes))}"
+                if upstreams & nodes
+                else "no upstream is a node address",
+                "a single node failure stops resolution of the zone",
+            )
+        )
+    unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
+    for region in plan.regions:
+        hosts = {server.node for server in dns.servers if server.region == region.name and server.ready}
+        if len(hosts) < MIN_DNS_NODES and region.name not in unobserved:
+            violations.append(
+                Finding(
+                    f"cluster {region.name}",
+                    f"Ready DNS servers on at least {MIN_DNS_NODES} nodes",
+                    f"Ready DNS servers only on {format_list(sorted(hosts))}" if hosts else "no Ready DNS server",
+                    "a single node failure stops resolution until a DNS pod is rescheduled",
+                )
+            )
+    return conclude(
+        expected=f"the upstreams of every zone and every cluster's DNS servers span at least {MIN_DNS_NODES} nodes",
+        examined=len(dns.servers) if plan.uses_clusterset else examined,
+        what="DNS servers" if plan.uses_clusterset else "forwarded zones",
+        measured=_describe_upstreams(plan, dns),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+@requirement("NET-DNS-011")
+def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that cached records expire within the DNS change budget (NET-DNS-011)."""
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    corefiles, limit = server_corefiles(dns), plan.budgets.dns_change.total_seconds()
+    violations: list[Finding] = []
+    totals: list[int] = []
+    for region, other, rule in planned_forwards(plan, dns):
+        if other.name not in corefiles:
+            continue
+        name = rule.hops[-1].name
+        ttl = kubernetes_ttl(corefiles[other.name], name)
+        remote_s, *local = _cache_lifetimes((trace_query(corefiles[other.name], name), *reversed(rule.hops)), ttl)
+        local_s = sum(local)
+        totals.append(remote_s + local_s)
+        if remote_s + local_s > limit:
+            violations.append(
+                Finding(
+                    f"cluster {region.name}: zone {rule.zone}",
+                    f"records cached for at most {limit:g} s",
+                    f"cached for up to {remote_s} s in {other.name} plus {local_s} s in {region.name}",
+                    f"the record TTL ({ttl} s) and the cache settings allow stale records beyond the budget",
+                )
+            )
+    return conclude(
+        expected=f"cached records of remote zones expire within {limit:g} s",
+        examined=len(totals),
+        measured=f"cached for at most {max(totals, default=0)} s, budget {limit:g} s",
+        what="forwarded zones",
+        violations=violations,
+        gaps=_config_gaps(plan, dns) + _unread_imports(dns),
+    )
+
+
+def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int) -> Iterator[int]:
+    """Yield the seconds that each server adds to a record's lifetime, from the authoritative one to the client."""
+    for hop in hops:
+        ttl = ttl if hop.ttl is None else hop.ttl
+        seconds = max_cache_seconds(hop.block, ttl, hop.query) if hop.block else 0
+        yield seconds
+        # A cached record is served with its remaining TTL, so the next cache adds only its minimum TTL.
+        ttl = 0 if seconds else ttl
+
+
+def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
+    """Return the gaps in the configurations and in the given parts of the facts."""
+    known = {config.region for config in dns.configurations}
+    gaps = gap_findings(dns.gaps, "configurations", *parts)
+    reported = {gap.region for gap in dns.gaps if gap.concerns("configurations", *parts)}
+    return gaps + [
+        Finding(f"cluster {region.name}", "its DNS configuration to be observed", "nothing was observed")
+        for region in plan.regions
+        if region.name not in known | reported
+    ]
+
+
+def _unread_imports(dns: Dns) -> list[Finding]:
+    return [
+        Finding(
+            f"cluster {region}: {position}",
+            "to be evaluated",
+            "import outside the known ConfigMaps, or unsupported rewrite rule",
+        )
+        for region, corefile in all_corefiles(dns)
+        for position in corefile.unread
+    ]
+
+
+def _cluster_zone_forwards(plan: Plan, dns: Dns) -> list[tuple[str, ZoneForward]]:
+    """Return (region, first forward) for each zone in a cluster domain that a region's servers or caches forward."""
+    forwards: dict[tuple[str, str], ZoneForward] = {}
+    for region, corefile in all_corefiles(dns):
+        is_cache = corefile is not server_corefiles(dns).get(region)
+        for rule in zone_forwards(corefile):
+            if cluster_domain_of(plan, rule.zone) and not (is_cache and stays_in_cluster(dns, region, rule.forward)):
+                forwards.setdefault((region, rule.zone), rule)
+    return [(region, rule) for (region, _), rule in forwards.items()]
+
+
+def _reconciled_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[str, RemoteForward, str]]:
+    """Yield (region, forward, controller) for each forward in a ConfigMap that a controller overwrites."""
+    reconcilers = {
+        (config.region, file): config.reconciler
+        if dirname(file) == dirname(config.files[0][0])
+        else config.custom_reconciler
+        for config in (*dns.caches, *dns.configurations)
+        for file, _ in config.files
+    }
+    for region, _, rule in planned_forwards(plan, dns):
+        if reconciler := reconcilers.get((region.name, rule.forward.position.file)):
+            yield region.name, rule, reconciler
+
+
+def _describe_handling(match: QueryHandling) -> str:
+    if match.forward:
+        return (
+            f"queries leak to {_format_upstreams(match.forward)} via "
+            f"server block {match.zone!r} ({match.forward.position})"
+        )
+    if match.authority:
+        return f"the {match.authority.name} plugin of server block {match.zone!r} serves the zone locally"
+    return "queries are refused" if match.zone is None else f"no plugin of server block {match.zone!r} serves the zone"
+
+
+def _unsupported_upstreams(subject: str, forward: Forward) -> list[Finding]:
+    return [
+        Finding(subject, "an IPv4 upstream", f"{each.text}: IPv6, hostnames and variables are not supported")
+        for each in forward.upstreams
+        if not (each.address or each.file)
+    ]
+
+
+def _format_upstreams(forward: Forward) -> str:
+    return format_list(upstream.text for upstream in forward.upstreams)
+
+
+def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsFrontend]:
+    """Return the DNS frontends of a region that other regions can use."""
+    return [
+        frontend
+        for frontend in dns.frontends
+        if frontend.region == region and (plan.services_routed or not frontend.internal)
+    ]
+
+
+def _may_be_load_balancer(dns: Dns, region: str, address: IPv4Address) -> bool:
+    """Return whether the address may belong to a load balancer of the region whose hostname did not resolve."""
+    return any(gap.region == region and "frontends" in gap.parts for gap in dns.gaps) and not any(
+        frontend.address == address for frontend in dns.frontends
+    )
+
+
+def _direct_responses(dns: Dns) -> Mapping[tuple[str, tuple[IPv4Address, int]], Sequence[DnsResponse]]:
+    """Group the conclusive direct queries by client region and upstream."""
+    direct: defaultdict[tuple[str, tuple[IPv4Address, int]], list[DnsResponse]] = defaultdict(list)
+    for response in dns.responses:
+        if response.direct and response.outcome is not ProbeOutcome.INCONCLUSIVE:
+            direct[response.source.region, (response.server, response.port)].append(response)
+    return direct
+
+
+def _owners(dns: Dns, target: tuple[IPv4Address, int], client_region: str) -> set[str]:
+    """Return the regions that serve DNS at the target. Where service CIDRs overlap, the client's region wins."""
+    regions = {frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target}
+    return {client_region} if client_region in regions else regions
+
+
+def _describe_wrong_upstream(dns: Dns, target: tuple[IPv4Address, int]) -> str:
+    address, port = target
+    owners = sorted({frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target})
+    if owners:
+        return f"the address belongs to the DNS of {format_list(owners)}"
+    ports = sorted({frontend.port for frontend in dns.frontends if frontend.address == address})
+    if ports:
+        return f"DNS is served on port {format_list(ports)}, not {port}"
+    return "not a DNS address of any cluster"
+
+
+def _find_loops(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iterator[Finding]:
+    """Yield one finding for each set of clusters that forward a zone in a loop."""
+    shared = {zone_of(plan, region.name) for region in plan.regions}
+    known: set[frozenset[str]] = set()
+    for zone in sorted(shared | {rule.zone for corefile in corefiles.values() for rule in zone_forwards(corefile)}):
+        name = zone if zone == "." else f"name.{zone}"
+        graph: dict[str, set[str]] = {}
+        for region, corefile in corefiles.items():
+            forward = trace_query(corefile, name).forward
+            targets = forward.targets if forward else ()
+            graph[region] = {owner for target in targets for owner in _owners(dns, target, region)}
+        try:
+            TopologicalSorter(graph).prepare()
+        except CycleError as error:
+            loop = list(reversed(error.args[1]))  # graphlib lists the upstream before its client
+            if frozenset(loop) not in known:
+                known.add(frozenset(loop))
+                observed = f"forwarding loop: {' -> '.join(loop)}"
+                yield Finding(f"zone {zone}", "no forwarding loop", observed, "no authoritative server is reached")
+
+
+def _format_target(target: tuple[IPv4Address, int]) -> str:
+    return f"{target[0]}:{target[1]}"
+
+
+def _describe_upstreams(plan: Plan, dns: Dns) -> str:
+    forwards = planned_forwards(plan, dns)
+    return format_groups((rule.zone, _format_target(each)) for _, _, rule in forwards for each in rule.forward.targets)

@@ -1,20 +1,27 @@
 """DNS: name resolution while DNS servers and database pods are restarted or unavailable."""
 
+from __future__ import annotations
+
 from datetime import timedelta
 
-import pytest
-
-from meshproof.analysis.routing.convergence import judge_convergence
-from meshproof.scenarios.dns_outage import RESOLVER_TIMEOUT
+from meshproof import requirement
+from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.kube.cluster import Cluster
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Verdict
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.scenarios.dns_outage import RESOLVER_TIMEOUT, DnsOutage
+from meshproof.scenarios.pod_churn import PodChurn
+from meshproof.storage.evidence import Evidence
 
 MONITOR_DURATION = timedelta(seconds=1.5)
 """Long enough for more than one sample per observer."""
 
 
-@pytest.mark.disruptive
-@pytest.mark.needs("database-pods")
-@pytest.mark.requirement("NET-DNS-011")
-def test_recreated_pod_resolves_to_new_ip(plan, churn, nameservers, evidence, require):
+@requirement("NET-DNS-011", needs=["database-pods"], disruptive=True)
+def test_recreated_pod_resolves_to_new_ip(
+    plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
+) -> Verdict:
     region, budget = plan.regions[0].name, plan.budgets.dns_change
     observers = churn.remote_observers(outside=region)
     name, address = nameservers.member(region)
@@ -33,12 +40,13 @@ def test_recreated_pod_resolves_to_new_ip(plan, churn, nameservers, evidence, re
 
     churn.save_evidence(evidence)
     expected = f"a recreated pod resolves to its address in the other clusters within {budget.total_seconds():g} s"
-    require(judge_convergence(expected, churn.history))
+    return check_convergence(expected, churn.history)
 
 
-@pytest.mark.disruptive
-@pytest.mark.requirement("NET-DNS-014")
-def test_resolution_survives_server_loss(plan, churn, nameservers, evidence, require):
+@requirement("NET-DNS-014", disruptive=True)
+def test_resolution_survives_server_loss(
+    plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
+) -> Verdict:
     region = plan.regions[-1].name
     observers, check = churn.remote_observers(outside=region), nameservers.forwards_to(region)
     subject = f"resolution of the zone of {region}"
@@ -49,12 +57,13 @@ def test_resolution_survives_server_loss(plan, churn, nameservers, evidence, req
 
     churn.save_evidence(evidence)
     expected = f"the other clusters resolve names of {region} while one of its DNS servers is down"
-    require(judge_convergence(expected, churn.history))
+    return check_convergence(expected, churn.history)
 
 
-@pytest.mark.disruptive
-@pytest.mark.requirement("NET-DNS-015")
-def test_local_names_survive_remote_dns_outage(plan, churn, nameservers, evidence, require):
+@requirement("NET-DNS-015", disruptive=True)
+def test_local_names_survive_remote_dns_outage(
+    plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
+) -> Verdict:
     region = plan.regions[-1].name
     observers, check = churn.remote_observers(outside=region), nameservers.resolves_within_budget()
     subject = "local and external names"
@@ -69,12 +78,13 @@ def test_local_names_survive_remote_dns_outage(plan, churn, nameservers, evidenc
     churn.save_evidence(evidence)
     limit = plan.budgets.dns_answer.total_seconds()
     expected = f"local and external names resolve within {limit:g} s while the DNS of {region} is down"
-    require(judge_convergence(expected, churn.history))
+    return check_convergence(expected, churn.history)
 
 
-@pytest.mark.disruptive
-@pytest.mark.requirement("NET-DNS-016")
-def test_forwarding_survives_server_restart(plan, churn, nameservers, evidence, require):
+@requirement("NET-DNS-016", disruptive=True)
+def test_forwarding_survives_server_restart(
+    plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
+) -> Verdict:
     region, budget = plan.regions[0].name, plan.budgets.dns_change
     observers = churn.probe_pods(on_host=False, inside=region)[-1:]
     check = nameservers.forwards_to(*(other.name for other in plan.others(region)))
@@ -82,7 +92,7 @@ def test_forwarding_survives_server_restart(plan, churn, nameservers, evidence, 
     if churn.check_baseline(region, observers, check, what=subject):
         servers_ready = nameservers.restart(region)
 
-        def recovered(cluster, observer):
+        def recovered(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             ready, detail = servers_ready(cluster, observer)
             return check(cluster, observer) if ready else (ready, detail)
 
@@ -93,4 +103,4 @@ def test_forwarding_survives_server_restart(plan, churn, nameservers, evidence, 
 
     churn.save_evidence(evidence)
     expected = f"forwarding recovers within {budget.total_seconds():g} s after the DNS servers of {region} restart"
-    require(judge_convergence(expected, churn.history))
+    return check_convergence(expected, churn.history)

@@ -1,72 +1,603 @@
-"""DNS: resolution of local, remote and external names from every cluster."""
+"""Verify the DNS responses that pods in each cluster receive for local and remote names (NET-DNS)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.dns.resolution import (
-    judge_dns_exposure,
-    judge_dns_over_tcp,
-    judge_local_and_external_names,
-    judge_not_ready_addresses,
-    judge_nxdomain,
-    judge_pod_fqdns,
-    judge_pod_records,
-    judge_private_names,
-    judge_service_records,
-    judge_short_names,
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from datetime import timedelta
+from ipaddress import IPv4Address
+
+from meshproof import requirement
+from meshproof.analysis.dns.forwarding import trace_from_pod
+from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, zone_of
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.reachability.service_samples import check_samples, describe_samples
+from meshproof.analysis.underlay.nodes import confirmed_public_addresses
+from meshproof.model.facts import (
+    DatabasePodDns,
+    Dns,
+    DnsResponse,
+    ProbeOutcome,
+    ProbeProtocol,
+    QueryPurpose,
+    SampleKind,
+    Underlay,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import CLUSTER_DOMAIN, Plan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
+
+DATABASE_NAMES = (
+    QueryPurpose.DATABASE_POD,
+    QueryPurpose.DATABASE_MEMBERS,
+    QueryPurpose.DATABASE_PORTS,
+    QueryPurpose.DATABASE_PUBLIC,
 )
 
-
-@pytest.mark.needs("database-pods")
-@pytest.mark.requirement("NET-DNS-006")
-def test_database_pod_names_resolve(plan, facts, require):
-    require(judge_pod_records(plan, facts.dns))
+Deviation = tuple[str, str, str, str]
+"""Client region, region of the name, expected response and observed response."""
 
 
-@pytest.mark.needs("database-pods")
-@pytest.mark.requirement("NET-DNS-007")
-def test_short_names_resolve_inside_database_pods(plan, facts, require):
-    require(judge_short_names(plan, facts.dns))
+@requirement("NET-DNS-006", needs=["database-pods"])
+def test_database_pod_names_resolve(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that every database pod's name resolves to its current IP in every cluster (NET-DNS-006)."""
+    pods = {(member.region, _pod_fqdn(plan, member)): member for member in dns.members}
+    deviations: list[Deviation] = []
+    examined = 0
+    for response in _record_responses(dns, QueryPurpose.DATABASE_POD):
+        member = pods.get((response.region, response.name))
+        examined += 1
+        if member is None or member.address is None:
+            if response.addresses:
+                expected = "no A record (the pod is missing or has no IP)"
+                deviations.append(
+                    (
+                        response.source.region,
+                        response.region,
+                        f"{_first_label(response.name)}: {expected}",
+                        describe_dns_response(response),
+                    )
+                )
+        elif set(response.addresses) != {member.address}:
+            deviations.append(
+                (
+                    response.source.region,
+                    response.region,
+                    f"{member.pod}: {member.address}",
+                    describe_dns_response(response),
+                )
+            )
+    return conclude(
+        expected="every database pod's name resolves to its current IP in every cluster",
+        examined=examined,
+        what="responses for database pod names",
+        measured=_describe_answers(dns, QueryPurpose.DATABASE_POD),
+        violations=_group_deviations(deviations, "database pod names"),
+        gaps=[
+            *gap_findings(dns.gaps, "responses", "members"),
+            *_missing_queries(plan, dns, QueryPurpose.DATABASE_POD),
+            *_failed_queries(dns, QueryPurpose.DATABASE_POD),
+        ],
+        warnings=_truncation_warnings(dns),
+        reference_gaps=_listing_gaps(dns),
+    )
 
 
-@pytest.mark.needs("database-pods")
-@pytest.mark.requirement("NET-DNS-008")
-def test_headless_services_list_all_members(plan, facts, require):
-    require(judge_service_records(plan, facts.dns))
+@requirement("NET-DNS-008", needs=["database-pods"])
+def test_headless_services_list_all_members(plan: Plan, dns: Dns) -> Verdict:
+    """Verify the A and SRV records of the database Services in every cluster (NET-DNS-008)."""
+    pod_ips: defaultdict[str, set[IPv4Address]] = defaultdict(set)
+    hosts: defaultdict[str, set[str]] = defaultdict(set)
+    for member in dns.members:
+        if member.address:
+            pod_ips[member.region].add(member.address)
+            hosts[member.region].add(_local_fqdn(plan, member))
+    services = {(service.region, service.name): service for service in dns.services}
+    deviations: list[Deviation] = []
+    examined = 0
+    for response in _record_responses(dns, QueryPurpose.DATABASE_MEMBERS):
+        examined += 1
+        replicas = database_of(plan).replicas_in(response.region)
+        listed = set(response.addresses)
+        for other in plan.others(response.region) if plan.uses_clusterset else ():
+            listed -= pod_ips[other.name] if headless_name(plan, other.name) == response.name else set()
+        if listed != pod_ips[response.region] or len(listed) != replicas:
+            expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(pod_ips[response.region]))}"
+            deviations.append(
+                (
+                    response.source.region,
+                    response.region,
+                    f"{_first_label(response.name)}: {expected}",
+                    describe_dns_response(response),
+                )
+            )
+    for response in _record_responses(dns, QueryPurpose.DATABASE_PORTS):
+        examined += 1
+        service = services.get((response.region, database_of(plan).service))
+        ports = {port for _, port in service.ports} if service else set()
+        targets, stale = {host for host, _ in response.targets}, set(response.addresses) - pod_ips[response.region]
+        if targets != hosts[response.region] or stale or not {port for _, port in response.targets} <= ports:
+            observed = format_list(f"{host}:{port}" for host, port in response.targets) or describe_dns_response(
+                response
+            )
+            suffix = f" at {format_list(sorted(stale))}" if stale else ""
+            deviations.append(
+                (response.source.region, response.region, f"{response.name}: a target per pod", observed + suffix)
+            )
+    absent: set[str] = set()
+    for response in _record_responses(dns, QueryPurpose.DATABASE_PUBLIC):
+        service = services.get((response.region, database_of(plan).public_service))
+        if service is None:
+            absent.add(response.region)
+            continue
+        examined += 1
+        expected_ips = {service.address} if service.address else pod_ips[response.region]
+        if set(response.addresses) != expected_ips:
+            expected = f"{service.name}: {format_list(sorted(filter(None, expected_ips)))}"
+            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
+    return conclude(
+        expected="the headless Service of every region lists all its database pods, and the public one resolves",
+        examined=examined,
+        what="responses for database Service names",
+        measured=_describe_answers(dns, QueryPurpose.DATABASE_MEMBERS, QueryPurpose.DATABASE_PUBLIC),
+        violations=[
+            *_group_deviations(deviations, "database Services"),
+            *(
+                Finding(
+                    f"cluster {region}",
+                    "a Service for SQL clients",
+                    f"Service {database_of(plan).public_service} not found",
+                )
+                for region in sorted(absent)
+            ),
+        ],
+        gaps=[
+            *gap_findings(dns.gaps, "responses", "members"),
+            *_missing_queries(plan, dns, QueryPurpose.DATABASE_MEMBERS),
+            *_failed_queries(
+                dns, QueryPurpose.DATABASE_MEMBERS, QueryPurpose.DATABASE_PORTS, QueryPurpose.DATABASE_PUBLIC
+            ),
+        ],
+        reference_gaps=_listing_gaps(dns),
+    )
 
 
-@pytest.mark.needs("database-pods")
-@pytest.mark.requirement("NET-DNS-009")
-def test_not_ready_pods_are_published(plan, facts, require):
-    require(judge_not_ready_addresses(plan, facts.dns))
+@requirement("NET-DNS-007", needs=["database-pods"])
+def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that the short names of the join list resolve inside database pods (NET-DNS-007)."""
+    addresses = {database_of(plan).join_name(member.region, member.pod): member.address for member in dns.members}
+    violations: list[Finding] = []
+    examined = 0
+    warnings: list[str] = []
+    for member in dns.members:
+        examined += len(member.short_names)
+        mismatches = [
+            f"{name} resolves to {address}" if address else f"{name} does not resolve"
+            for name, address in member.short_names
+            if address is None or address != addresses.get(name)
+        ]
+        subject = f"pod {member.namespace}/{member.pod} of {member.region}"
+        searched = [name for name, _ in member.short_names if ".svc." not in name]
+        if mismatches:
+            cause = (
+                None if SERVICE_DOMAIN in member.search or not searched else f"its search list lacks {SERVICE_DOMAIN}"
+            )
+            expected = "the short names of the join list to resolve to their pod IPs"
+            violations.append(Finding(subject, expected, format_list(mismatches), cause if member.search else None))
+        dots = min((name.count(".") for name in searched), default=0)
+        if member.ndots is not None and searched and member.ndots <= dots:
+            warnings.append(
+                f"{subject}: with ndots:{member.ndots}, short names go to the external resolver as absolute names "
+                "before the search list is tried"
+            )
+    unread = [
+        Finding(
+            f"pod {member.namespace}/{member.pod} of {member.region}",
+            "a lookup of the short names",
+            member.lookup_error or "no lookup was made",
+        )
+        for member in dns.members
+        if member.lookup_error or not member.short_names
+    ]
+    return conclude(
+        expected="the short names of the join list resolve inside database pods",
+        examined=examined,
+        what="short name lookups in database pods",
+        measured=format_groups(lookup for member in dns.members for lookup in member.short_names),
+        violations=violations,
+        gaps=[*gap_findings(dns.gaps, "members"), *unread],
+        warnings=warnings,
+        reference_gaps=_listing_gaps(dns),
+    )
 
 
-@pytest.mark.requirement("NET-DNS-010")
-def test_nonexistent_names_return_nxdomain(plan, facts, require):
-    require(judge_nxdomain(plan, facts.dns))
+@requirement("NET-DNS-009", needs=["database-pods"])
+def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that the headless Service publishes pods that are not Ready (NET-DNS-009)."""
+    service = database_of(plan).service
+    services = [each for each in dns.services if each.name == service]
+    violations = [
+        Finding(
+            f"Service {each.namespace}/{each.name} of {each.region}",
+            "publishNotReadyAddresses: true" if each.headless else "to be headless (clusterIP: None)",
+            "publishNotReadyAddresses is not set" if each.headless else f"clusterIP is {each.address}",
+            "a cold start deadlocks: pods become Ready only after resolving their peers",
+        )
+        for each in services
+        if not (each.headless and each.publish_not_ready)
+    ]
+    not_ready = {_pod_fqdn(plan, member): member for member in dns.members if not member.ready and member.address}
+    for response in _local_responses(dns, QueryPurpose.DATABASE_POD, ProbeProtocol.UDP):
+        member = not_ready.get(response.name)
+        if member and response.code == "NXDOMAIN":
+            subject = f"{response.name}, queried from {response.source.region}"
+            violations.append(
+                Finding(subject, f"{member.address}, although the pod is not Ready", describe_dns_response(response))
+            )
+    missing = {region.name for region in plan.regions} - {each.region for each in services}
+    unobserved = {gap.region for gap in dns.gaps if gap.concerns("services")}
+    violations += [
+        Finding(f"cluster {region}", f"a headless Service {service}", f"Service {service} not found")
+        for region in sorted(missing - unobserved)
+    ]
+    return conclude(
+        expected="the names of database pods resolve before the pods are Ready",
+        examined=len(services),
+        what="headless Services",
+        measured=format_counts(f"publishNotReadyAddresses={each.publish_not_ready}" for each in services),
+        violations=violations,
+        gaps=gap_findings(dns.gaps, "services"),
+    )
 
 
-@pytest.mark.requirement("NET-DNS-012")
-def test_local_and_external_names_resolve(plan, facts, require):
-    require(judge_local_and_external_names(plan, facts.dns))
+@requirement("NET-DNS-010")
+def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that nonexistent remote names return NXDOMAIN within the DNS latency budget (NET-DNS-010)."""
+    limit = plan.budgets.dns_answer
+    deviations: list[Deviation] = []
+    responses = list(_local_responses(dns, QueryPurpose.ABSENT, ProbeProtocol.UDP))
+    slowest = max((response.seconds for response in responses), default=0)
+    gaps = [*gap_findings(dns.gaps, "responses", "samples"), *_missing_queries(plan, dns, QueryPurpose.ABSENT)]
+    expected = f"NXDOMAIN within {limit.total_seconds():g} s"
+    for response in responses:
+        if response.code == "NXDOMAIN" and timedelta(seconds=response.seconds) <= limit:
+            continue
+        observed = _describe_attempts(response)
+        if response.code in ("", "NXDOMAIN") and response.repetition and response.repetition.control_failure:
+            subject = f"nonexistent names of {response.region}, queried from {response.source.region}"
+            gaps.append(Finding(subject, expected, observed))
+        else:
+            deviations.append((response.source.region, response.region, expected, observed))
+    samples = [each for each in dns.samples if each.zone and each.kind is not SampleKind.UPSTREAM]
+    failing, warnings = check_samples(plan, samples)
+    return conclude(
+        expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
+        examined=len(responses),
+        what="responses for nonexistent remote names",
+        measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s{describe_samples(samples)}",
+        violations=failing + _group_deviations(deviations, "nonexistent names"),
+        gaps=gaps,
+        warnings=warnings
+        + [
+            f"{each.name}, queried from {each.source.region} at {each.server}: {_describe_attempts(each)}"
+            for each in dns.responses
+            if each.repetition and each.code in ("NOERROR", "NXDOMAIN") and each.seconds <= limit.total_seconds()
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-DNS-013")
-def test_remote_zones_resolve_over_tcp(plan, facts, require):
-    require(judge_dns_over_tcp(plan, facts.dns))
+def _describe_attempts(response: DnsResponse) -> str:
+    observed = describe_dns_response(response) + (f" after {response.seconds:.1f} s" if response.code else "")
+    return response.repetition.describe(observed) if response.repetition else observed
 
 
-@pytest.mark.needs("outside")
-@pytest.mark.requirement("NET-DNS-017")
-def test_dns_is_not_exposed_to_internet(facts, require):
-    require(judge_dns_exposure(facts.dns, facts.underlay))
+@requirement("NET-DNS-012")
+def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that local and external names resolve in every cluster (NET-DNS-012)."""
+    services = {region.name: region.service_cidr for region in plan.regions}
+    samples = [each for each in dns.samples if not each.zone]
+    violations, warnings = check_samples(plan, samples)
+    examined = 0
+    for response in _local_responses(dns, QueryPurpose.LOCAL, ProbeProtocol.UDP):
+        examined += 1
+        service_cidr = services[response.source.region]
+        if not response.addresses or any(address not in service_cidr for address in response.addresses):
+            expected = f"an address in the local service CIDR {service_cidr}"
+            violations.append(
+                Finding(
+                    f"{response.name}, queried from {response.source.region}", expected, describe_dns_response(response)
+                )
+            )
+    for response in _local_responses(dns, QueryPurpose.EXTERNAL, ProbeProtocol.UDP):
+        examined += 1
+        if not response.addresses:
+            subject = f"{response.name}, queried from {response.source.region}"
+            cause = "the root server block has no working upstream resolver"
+            violations.append(Finding(subject, "an address", describe_dns_response(response), cause))
+    external_gaps = _missing_queries(plan, dns, QueryPurpose.EXTERNAL, remote=False) if plan.external_name else []
+    remark = "no external name was queried: dns.external_name is not set in the environment file"
+    return conclude(
+        expected=f"local names{' and ' + plan.external_name if plan.external_name else ''} resolve in every cluster",
+        examined=examined,
+        what=f"responses for local{' and external' if plan.external_name else ''} names",
+        measured=_describe_answers(dns, QueryPurpose.LOCAL, QueryPurpose.EXTERNAL) + describe_samples(samples),
+        violations=violations,
+        gaps=[
+            *gap_findings(dns.gaps, "responses", "samples"),
+            *_missing_queries(plan, dns, QueryPurpose.LOCAL, remote=False),
+            *external_gaps,
+        ],
+        warnings=warnings if plan.external_name else (*warnings, remark),
+    )
 
 
-@pytest.mark.requirement("NET-DNS-018")
-def test_remote_kube_system_names_do_not_resolve(plan, facts, require):
-    require(judge_private_names(plan, facts.dns))
+@requirement("NET-DNS-013")
+def test_remote_zones_resolve_over_tcp(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that remote zones can be queried over TCP (NET-DNS-013)."""
+    udp_only = {
+        (frontend.region, frontend.service)
+        for frontend in dns.frontends
+        if not frontend.internal and frontend.protocol is ProbeProtocol.UDP
+    } - {(e.region, e.service) for e in dns.frontends if e.protocol is ProbeProtocol.TCP}
+    deviations: list[Deviation] = []
+    examined = 0
+    # Upstreams are also queried directly, because a forwarder may relay a TCP query over UDP.
+    direct = [
+        response
+        for response in dns.responses
+        if response.direct
+        and response.protocol is ProbeProtocol.TCP
+        and response.outcome is not ProbeOutcome.INCONCLUSIVE
+    ]
+    forwarded = [
+        response
+        for purpose in (QueryPurpose.ABSENT, *DATABASE_NAMES)
+        for response in _local_responses(dns, purpose, ProbeProtocol.TCP)
+        if response.region != response.source.region
+    ]
+    for response in (*forwarded, *direct):
+        examined += 1
+        if response.code not in DEFINITIVE_RCODES:
+            expected = f"a response over TCP{f' from {response.server}:{response.port}' if response.direct else ''}"
+            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
+    services = format_list(f"{service} of {region}" for region, service in sorted(udp_only))
+    return conclude(
+        expected="remote zones can be queried over TCP",
+        examined=examined,
+        what="TCP queries for remote zones",
+        measured=format_counts(response.code for response in (*forwarded, *direct)),
+        violations=_group_deviations(deviations, "zone (TCP)"),
+        gaps=[
+            *gap_findings(dns.gaps, "responses"),
+            *_missing_queries(plan, dns, QueryPurpose.ABSENT, protocol=ProbeProtocol.TCP),
+            *_failed_queries(dns, QueryPurpose.ABSENT, *DATABASE_NAMES, protocol=ProbeProtocol.TCP),
+        ],
+        cause=f"{services} publishes UDP only" if services else None,
+    )
 
 
-@pytest.mark.needs("database-pods")
-@pytest.mark.requirement("NET-DNS-019")
-def test_database_pods_have_planned_fqdn(plan, facts, require):
-    require(judge_pod_fqdns(plan, facts.dns))
+@requirement("NET-DNS-017", needs=["outside"])
+def test_dns_is_not_exposed_to_internet(dns: Dns, underlay: Underlay) -> Verdict:
+    """Verify that cluster DNS does not respond to queries from the internet (NET-DNS-017)."""
+    # For a load balancer, the control is a direct query from another cluster.
+    balancers = {frontend.address for frontend in dns.frontends if frontend.balancer}
+    responding = {str(each.server) for each in dns.responses if each.code and each.server in balancers}
+    reached = {*confirmed_public_addresses(underlay), *responding}
+    exposed: defaultdict[tuple[str, int], list[IPv4Address]] = defaultdict(list)
+    for region, address, port, outcome in dns.outside:
+        if outcome is ProbeOutcome.OPEN:
+            exposed[region, port].append(address)
+    unverified = {
+        (region, address): outcome
+        for region, address, _, outcome in dns.outside
+        if outcome is ProbeOutcome.INCONCLUSIVE
+        or (outcome is not ProbeOutcome.REFUSED and str(address) not in reached and outcome is not ProbeOutcome.OPEN)
+    }
+    return conclude(
+        expected="cluster DNS does not respond to queries from the internet",
+        examined=len(dns.outside),
+        what="DNS queries from the internet",
+        measured=format_counts(f"port {port} {outcome.value}" for _, _, port, outcome in dns.outside),
+        violations=[
+            Finding(
+                f"{region}: port {port} of {format_list(dict.fromkeys(addresses))}",
+                "no DNS response",
+                "responds to DNS queries from the internet",
+                "a security group allows any source, or a load balancer is public",
+            )
+            for (region, port), addresses in exposed.items()
+        ],
+        gaps=[
+            *gap_findings(dns.gaps, "outside", "frontends"),
+            *(
+                Finding(
+                    f"{region} ({address})",
+                    "a control connection from the administrator's address",
+                    "probe error" if outcome is ProbeOutcome.INCONCLUSIVE else "no control probe reached the address",
+                )
+                for (region, address), outcome in unverified.items()
+            ),
+        ],
+    )
+
+
+@requirement("NET-DNS-018")
+def test_remote_kube_system_names_do_not_resolve(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that names in a remote cluster's kube-system namespace do not resolve (NET-DNS-018)."""
+    expected = "names in kube-system of a remote cluster do not resolve"
+    if len({region.cluster_domain for region in plan.regions}) == len(plan.regions):
+        return not_applicable(expected, "every region has its own cluster domain, which may be forwarded as a whole")
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    hashed = {server.region for server in dns.servers if server.kube_dns}
+    examined = 0
+    for response in _local_responses(dns, QueryPurpose.PRIVATE, ProbeProtocol.UDP):
+        subject = f"{response.name} of {response.region}, queried from {response.source.region}"
+        # kube-dns names endpoints by a hash, so its NXDOMAIN proves nothing and the configuration decides.
+        hops = trace_from_pod(dns, response.source.region, response.name)
+        if response.addresses:
+            violations.append(
+                Finding(
+                    subject,
+                    "NXDOMAIN: kube-system is not shared",
+                    describe_dns_response(response),
+                    "a forwarded zone is too broad",
+                )
+            )
+        elif response.region in hashed and not hops:
+            gaps.append(
+                Finding(subject, "the DNS configuration to be observed", "kube-dns has no such record to query")
+            )
+        elif response.region in hashed and (forward := hops[-1].forward) and not hops[-1].authority:
+            violations.append(Finding(subject, "not to be forwarded", f"forwarded at {forward.position}"))
+        elif response.code in DEFINITIVE_RCODES:
+            examined += 1
+        else:
+            gaps.append(Finding(subject, "NXDOMAIN: kube-system is not shared", describe_dns_response(response)))
+    return conclude(
+        expected=expected,
+        examined=examined,
+        what="responses for remote kube-system names",
+        measured=format_counts(each.code for each in dns.responses if each.purpose is QueryPurpose.PRIVATE),
+        violations=violations,
+        gaps=[*gap_findings(dns.gaps, "responses"), *gaps, *_missing_queries(plan, dns, QueryPurpose.PRIVATE)],
+    )
+
+
+@requirement("NET-DNS-019", needs=["database-pods"])
+def test_database_pods_have_planned_fqdn(plan: Plan, dns: Dns) -> Verdict:
+    """Verify that every database pod has its planned FQDN (NET-DNS-019)."""
+    violations: list[Finding] = []
+    gaps = gap_findings(dns.gaps, "members")
+    for member in dns.members:
+        subject, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _local_fqdn(plan, member)
+        # The kubelet keeps its default domain if the planned one is an alias.
+        aliased = planned.removesuffix(plan.region(member.region).cluster_domain) + CLUSTER_DOMAIN
+        if not member.full_name:
+            gaps.append(Finding(subject, f"`hostname -f` to print {planned}", "no output from `hostname -f`"))
+        elif member.full_name not in (planned, aliased):
+            cause = "the pod's hostname or subdomain is not set, or the headless Service has a different name"
+            violations.append(Finding(subject, f"`hostname -f` to print {planned}", member.full_name, cause))
+    return conclude(
+        expected="every database pod has its planned FQDN",
+        examined=sum(bool(member.full_name) for member in dns.members),
+        what="database pod FQDNs",
+        measured=format_values(member.full_name for member in dns.members),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def _listing_gaps(dns: Dns) -> list[Finding]:
+    """Return gaps for clusters whose pods and Services, and hence the expected records, are unknown."""
+    observed = {each.region for each in dns.configurations}
+    return gap_findings((gap for gap in dns.gaps if gap.region not in observed), "services")
+
+
+def _pod_fqdn(plan: Plan, member: DatabasePodDns) -> str:
+    return database_of(plan).pod_fqdn(member.region, member.pod)
+
+
+def _local_fqdn(plan: Plan, member: DatabasePodDns) -> str:
+    """Return the name in the pod's cluster domain, which differs from `_pod_fqdn` only in a ClusterSet."""
+    return f"{member.pod}.{database_of(plan).service}.{zone_of(plan, member.region)}"
+
+
+def _first_label(name: str) -> str:
+    return name.partition(".")[0]
+
+
+def _local_responses(dns: Dns, purpose: QueryPurpose, protocol: ProbeProtocol) -> Iterator[DnsResponse]:
+    """Yield the conclusive results of queries to the client's own cluster DNS."""
+    for response in dns.responses:
+        matches = response.purpose is purpose and response.protocol is protocol and not response.direct
+        if matches and response.outcome is not ProbeOutcome.INCONCLUSIVE:
+            yield response
+
+
+def _record_responses(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
+    """Yield the UDP and TCP results whose records are judged.
+
+    A TCP response replaces a truncated UDP response (RFC 7766). TCP failures are left to NET-DNS-013.
+    """
+    over_tcp = {
+        (response.source.region, response.name): response
+        for response in _local_responses(dns, purpose, ProbeProtocol.TCP)
+        if response.code in DEFINITIVE_RCODES
+    }
+    for response in _local_responses(dns, purpose, ProbeProtocol.UDP):
+        if not (response.truncated and (response.source.region, response.name) in over_tcp):
+            yield response
+    yield from over_tcp.values()
+
+
+def _missing_queries(
+    plan: Plan,
+    dns: Dns,
+    purpose: QueryPurpose,
+    *,
+    remote: bool = True,
+    protocol: ProbeProtocol = ProbeProtocol.UDP,
+) -> list[Finding]:
+    """Return a gap for each region pair (or region, unless `remote`) that has neither a query nor a recorded gap."""
+    reported = {gap.region for gap in dns.gaps if gap.concerns("responses")}
+    pairs = {(response.source.region, response.region) for response in _local_responses(dns, purpose, protocol)}
+    if remote:
+        expected = [
+            (a.name, b.name)
+            for a, b in plan.ordered_pairs()
+            if purpose is not QueryPurpose.PRIVATE or a.cluster_domain == b.cluster_domain
+        ]
+    else:
+        expected = [(region.name, "") for region in plan.regions]
+        pairs = {(source, "") for source, _ in pairs}
+    return [
+        Finding(f"{source}{f' -> {target}' if target else ''}: {purpose.value} names", "a query", "not queried")
+        for source, target in expected
+        if (source, target) not in pairs and source not in reported
+    ]
+
+
+def _failed_queries(dns: Dns, *purposes: QueryPurpose, protocol: ProbeProtocol = ProbeProtocol.UDP) -> list[Finding]:
+    """Return a gap for each query that ended in a probe error."""
+    return [
+        Finding(
+            f"{response.name}, queried from {response.source.region}",
+            "a conclusive query",
+            describe_dns_response(response),
+        )
+        for response in dns.responses
+        if response.purpose in purposes
+        and (response.protocol, response.outcome) == (protocol, ProbeOutcome.INCONCLUSIVE)
+    ]
+
+
+def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:
+    """Merge deviations by client region and zone, because the names of a zone usually fail together."""
+    groups: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
+    for client, owner, expected, observed in deviations:
+        groups[client, owner].append((expected, observed))
+    return [
+        Finding(
+            f"{what} of {owner}, queried from {client}",
+            format_list(dict.fromkeys(expected for expected, _ in items)),
+            format_list(dict.fromkeys(observed for _, observed in items)),
+        )
+        for (client, owner), items in sorted(groups.items(), key=lambda group: -len(group[1]))
+    ]
+
+
+def _truncation_warnings(dns: Dns) -> list[str]:
+    names = sorted(
+        {response.name for response in dns.responses if response.truncated and response.protocol is ProbeProtocol.UDP}
+    )
+    return [f"UDP responses for {format_list(names)} are truncated: clients need DNS over TCP"] if names else []
+
+
+def _describe_answers(dns: Dns, *purposes: QueryPurpose) -> str:
+    responses = (response for response in dns.responses if response.purpose in purposes)
+    return format_groups((response.name, address) for response in responses for address in response.addresses)

@@ -1,20 +1,155 @@
 """Check that replica placement tolerates the loss of a region."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.formation.placement import judge_range_health, judge_replica_placement, judge_zone_goals
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+from meshproof import requirement
+from meshproof.analysis.formation.members import (
+    database_of,
+    has_primary,
+    is_stand_in,
+    stand_in_lacks,
+)
+from meshproof.analysis.formation.placement import (
+    MIN_REGIONS,
+    ZONE,
+    ReplicaLayout,
+    by_actual_region,
+    check_zone_goals,
+    critical_regions,
+    is_declared,
+    placement_cause,
+    replica_layout,
+)
+from meshproof.model.facts import (
+    Database,
+    Placement,
+    ZoneConfiguration,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.measurements import format_counts
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
 
-@pytest.mark.requirement("DB-FORM-013")
-def test_no_range_is_under_replicated(facts, require):
-    require(judge_range_health(facts.database))
+@requirement("DB-SURV-012")
+def test_survival_goals(plan: Plan, database: Database) -> Verdict:
+    return check_zone_goals(plan, database)
 
 
-@pytest.mark.requirement("DB-FORM-014")
-def test_replicas_are_spread_over_the_regions(plan, facts, require):
-    require(judge_replica_placement(plan, facts.database))
+@requirement("DB-FORM-013")
+def test_no_range_is_under_replicated(database: Database) -> Verdict:
+    """DB-FORM-013: verify that no range is under-replicated or unavailable."""
+    expected = "no range is under-replicated or unavailable"
+    if is_stand_in(database):
+        return not_applicable(expected, stand_in_lacks("ranges"))
+    moving = any(placement.moving for placement in database.placement)
+    violations: list[Finding] = []
+    gaps = gap_findings(database.gaps, "counts")
+    regions = {node.name: node.region for node in database.nodes}
+    for metrics in database.counts:
+        subject = f"{regions.get(metrics.node) or 'database'}: node {metrics.node}"
+        if metrics.unavailable:
+            cause = "a majority of their voters is on dead nodes"
+            violations.append(Finding(subject, "no range unavailable", pluralize(metrics.unavailable, "range"), cause))
+        elif metrics.underreplicated and moving:
+            gaps.append(Finding(subject, "stable replica placement", "rebalancing in progress"))
+        elif metrics.underreplicated:
+            observed = f"{pluralize(metrics.underreplicated, 'range')} under-replicated"
+            violations.append(Finding(subject, "no range under-replicated", observed, "a node is dead or out of disk"))
+        elif None in (metrics.unavailable, metrics.underreplicated):
+            gaps.append(Finding(subject, "range metrics", "range metrics not reported"))
+    unreported = {node.name for node in database.nodes if node.live} - {metrics.node for metrics in database.counts}
+    if not gaps:
+        gaps += [Finding(f"node {name}", "range metrics", "range metrics not collected") for name in sorted(unreported)]
+    return conclude(
+        expected=expected,
+        examined=len(database.counts),
+        what="database nodes",
+        measured="0 under-replicated and 0 unavailable ranges",
+        violations=violations,
+        gaps=gaps,
+    )
 
 
-@pytest.mark.requirement("DB-SURV-012")
-def test_survival_goals(plan, facts, require):
-    require(judge_zone_goals(plan, facts.database))
+@requirement("DB-FORM-014")
+def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) -> Verdict:
+    """DB-FORM-014: verify that replicas span the regions and tolerate the loss of any one."""
+    database = database if has_primary(database) else by_actual_region(plan, database)
+    min_regions = min(MIN_REGIONS, len(plan.regions))
+    zonal = {goal.database for goal in database.goals if goal.goal == ZONE} - set(database_of(plan).must_survive)
+    judged = [unit for unit in database.placement if not unit.dropped and not is_declared(plan, unit)]
+    stable = [unit for unit in judged if not unit.moving]
+    violations: list[Finding] = []
+    gaps = gap_findings(database.gaps, "placement", "synchronous")
+    if moving := [unit for unit in judged if unit.moving]:
+        gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
+    goals_unknown = gap_findings(database.gaps, "goals")
+    for layout, group in group_by_layout(stable):
+        units = [unit for unit in group if unit.dropped is False]
+        must_survive = [unit for unit in units if unit.system or not (goals_unknown or unit.databases <= zonal)]
+        critical = critical_regions(plan, database, group[0])
+        if not units:
+            observed = f"{layout}; only an admin can tell a dropped table from a hidden one"
+            gaps += [Finding(_subject(group, critical), "a known table", observed)] if critical else []
+        elif len(layout.regions) < min_regions:
+            violations.append(_too_few_regions_finding(layout, units, min_regions, database.zones))
+        elif must_survive and critical:
+            violations.append(_quorum_loss_finding(layout, must_survive, critical))
+        elif critical and goals_unknown:
+            gaps += goals_unknown  # the survival goal may be "zone"
+    if database.synchronous is False:
+        violations.append(
+            Finding(
+                "synchronous replication",
+                "commits wait for a standby in another region",
+                "commits do not require a standby",
+                "synchronous_mode or synchronous_mode_strict is off",
+            )
+        )
+    return conclude(
+        expected=f"all data has replicas in at least {min_regions} regions and tolerates the loss of any one",
+        examined=len(stable),
+        what="replicated instances" if has_primary(database) else "ranges",
+        measured=format_counts((replica.region for unit in stable for replica in unit.replicas), "replicas in"),
+        violations=violations,
+        gaps=gaps,
+        warnings=[
+            f"{format_list(sorted(names))} need not survive the loss of a region: {reason}"
+            for names, reason in (
+                (zonal, "the survival goal is zone"),
+                (database_of(plan).single_region, "declared in database.single_region"),
+            )
+            if names
+        ],
+    )
+
+
+def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
+    """Group units by layout: groups with system ranges first, then by descending size."""
+    groups: defaultdict[ReplicaLayout, list[Placement]] = defaultdict(list)
+    for placement in placements:
+        groups[replica_layout(placement)].append(placement)
+    return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -len(group[1])))
+
+
+def _too_few_regions_finding(
+    layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
+) -> Finding:
+    cause = placement_cause(layout, units, min_regions, zones) or "a node was down when the replicas were placed"
+    return Finding(_subject(units, layout.regions), f"replicas in {min_regions} regions", str(layout), cause)
+
+
+def _quorum_loss_finding(layout: ReplicaLayout, units: Sequence[Placement], regions: Sequence[str]) -> Finding:
+    cause = "the entire cluster depends on this system data" if any(unit.system for unit in units) else None
+    return Finding(_subject(units, regions), f"to survive the loss of {format_list(regions)}", str(layout), cause)
+
+
+def _subject(units: Sequence[Placement], regions: Iterable[str]) -> str:
+    owners = format_list(dict.fromkeys(owner for unit in units for owner in unit.owners if owner)) or "all data"
+    return (
+        f"{owners} ({format_list(unit.unit for unit in units)}) in {format_list(sorted(regions)) or 'no known region'}"
+    )

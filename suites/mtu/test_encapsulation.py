@@ -1,34 +1,318 @@
 """Check tunnel encapsulation with packet captures and crafted packets."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.mtu.encapsulation import (
-    judge_encapsulated,
-    judge_external_tunnel_packets,
-    judge_no_pod_address_leak,
-    pcap_files,
+from base64 import b64decode
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from ipaddress import IPv4Address
+from itertools import permutations
+
+from meshproof import requirement
+from meshproof.analysis.underlay.nodes import confirmed_public_addresses
+from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
+    Addressing,
+    Capture,
+    CapturedPacket,
+    CloudNetworks,
+    CraftedTunnelPacket,
+    EncapsulationFacts,
+    Instance,
+    Inventory,
+    PacketOrigin,
+    ProbeEndpoint,
+    TunnelInterface,
+    Underlay,
 )
-from meshproof.model.verdict import Outcome
+from meshproof.model.facts.findings import describe_nodes, gap_findings
+from meshproof.model.formatting import NodeKey, format_list, qualify_name
+from meshproof.model.measurements import format_counts, format_values
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.sampling import coverage_note
+from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_applicable, not_tested
+from meshproof.storage.evidence import Evidence
+
+PROTOCOLS = {Encapsulation.IPIP: 4, Encapsulation.VXLAN: 17, Encapsulation.GENEVE: 17}
+PROTOCOL_NAMES = {1: "ICMP", 4: "IP-in-IP", 6: "TCP", 17: "UDP"}
+FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
+"""Linux clears the outer DF bit for these by default. IP-in-IP copies the inner DF bit."""
+
+PCAP_HEADER_BYTES = 24
 
 
-@pytest.mark.requirement("NET-MTU-004")
-@pytest.mark.needs("node-probes", "packet-capture")
-def test_packets_between_clusters_are_encapsulated(plan, facts, evidence, require):
-    verdict = judge_encapsulated(plan, facts.inventory, facts.encapsulation)
+@requirement("NET-MTU-004", needs=["node-probes", "packet-capture"])
+def test_packets_between_clusters_are_encapsulated(
+    plan: Plan, inventory: Inventory, encapsulation: EncapsulationFacts, evidence: Evidence
+) -> Verdict:
+    verdict = check_encapsulated(plan, inventory, encapsulation)
     if verdict.outcome is not Outcome.NOT_APPLICABLE:
-        for name, content in pcap_files(facts.encapsulation.captures).items():
+        for name, content in pcap_files(encapsulation.captures).items():
             evidence.data(name, content)
-    require(verdict)
+    return verdict
 
 
-@pytest.mark.requirement("NET-MTU-005")
-@pytest.mark.needs("node-probes", "packet-capture")
-def test_no_pod_address_in_outer_headers(plan, facts, require):
-    require(judge_no_pod_address_leak(plan, facts.addressing, facts.encapsulation))
+@requirement(
+    "NET-MTU-009", needs=["node-probes", "outside"], tested_if="probes.capture is set and a node has a public address"
+)
+def test_external_tunnel_packets_reach_no_pod(
+    plan: Plan, encapsulation: EncapsulationFacts, underlay: Underlay, networks: CloudNetworks
+) -> Verdict:
+    return check_external_tunnel_packets(plan, encapsulation, underlay, networks.instances)
 
 
-@pytest.mark.tested_if("probes.capture is set and a node has a public address")
-@pytest.mark.requirement("NET-MTU-009")
-@pytest.mark.needs("node-probes", "outside")
-def test_external_tunnel_packets_reach_no_pod(plan, facts, require):
-    require(judge_external_tunnel_packets(plan, facts.encapsulation, facts.underlay, facts.networks.instances))
+def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Verdict:
+    """Verify that cross-cluster packets use the planned encapsulation and outer node addresses (NET-MTU-004)."""
+    encapsulation = plan.encapsulation
+    if encapsulation is Encapsulation.NONE:
+        return not_applicable("packets between clusters are encapsulated", NO_ENCAPSULATION)
+    if plan.encrypted:
+        return not_applicable("packets between clusters are encapsulated", ENCRYPTED)
+    nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
+    devices: defaultdict[NodeKey, list[TunnelInterface]] = defaultdict(list)
+    for device in facts.tunnels:
+        devices[device.region, device.node].append(device)
+    deviations: defaultdict[str, set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
+    df_set: set[tuple[NodeKey, NodeKey]] = set()
+    examined = 0
+    for capture in facts.captures:
+        for packet in capture.packets:
+            if not packet.marked:
+                continue
+            examined += 1
+            source, target = _direction(capture, packet)
+            if packet.dont_fragment and packet.inner_destination is not None and encapsulation in FRAGMENTABLE:
+                df_set.add((source, target))
+            for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
+                deviations[deviation].add((source, target))
+    pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
+    return conclude(
+        expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
+        "with node addresses in the outer header",
+        examined=examined,
+        what=f"captured cross-cluster packets{coverage_note(pairs)}",
+        measured=format_counts(
+            _outer_header(packet) for each in facts.captures for packet in each.packets if packet.marked
+        ),
+        violations=[
+            Finding(
+                f"{describe_nodes({a for a, _ in pairs}, inventory)} "
+                f"-> {describe_nodes({b for _, b in pairs}, inventory)}",
+                f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
+                deviation,
+                "a route on the sending node bypasses the tunnel" if deviation.startswith("not encapsulated") else None,
+            )
+            for deviation, pairs in deviations.items()
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *gap_findings(facts.gaps, "captures", "tunnels"),
+            *_failed_controls(facts),
+            *_uncaptured_directions(plan, facts),
+        ],
+        warnings=[
+            f"{describe_nodes({a for a, _ in df_set}, inventory)} -> "
+            f"{describe_nodes({b for _, b in df_set}, inventory)}: "
+            "outer packets have DF set; if the underlay PMTU is lower than planned, pods see a black hole"
+        ]
+        if df_set
+        else (),
+    )
+
+
+@requirement("NET-MTU-005", needs=["node-probes", "packet-capture"])
+def test_no_pod_address_in_outer_headers(
+    plan: Plan, addressing: Addressing, encapsulation: EncapsulationFacts
+) -> Verdict:
+    """Verify that no captured packet has a pod address in its outer header (NET-MTU-005)."""
+    scope = "between subnets" if plan.cross_subnet else "on the underlay"
+    expected = f"no packet {scope} has a pod address in its outer header"
+    if plan.encrypted:
+        return not_applicable(expected, ENCRYPTED)
+    if plan.encapsulation is Encapsulation.NONE:
+        return not_applicable(expected, NO_ENCAPSULATION)
+    pod_cidrs = plan.pod_cidrs
+    leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
+    for capture in encapsulation.captures:
+        region = plan.region(capture.region)
+        for packet in capture.packets:
+            outer = packet.outer_source, packet.outer_destination
+            if plan.cross_subnet and all(covers(region.pod_cidrs + region.node_cidrs, address) for address in outer):
+                continue
+            if any(address in cidr for address in outer for cidr in pod_cidrs):
+                protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
+                leaked[capture.region, capture.host][f"{outer[0]} -> {outer[1]} ({protocol})"] = None
+    # Judged from configuration, so that the verdict does not depend on the traffic during the capture.
+    undeclared = [
+        Finding(
+            f"{pool.region}: pool {pool.name} ({pool.cidr})",
+            "mode Always",
+            "mode CrossSubnet: packets between nodes of one subnet are not encapsulated",
+            "if this is the design, the environment file lacks `cni.cross_subnet: true`",
+        )
+        for pool in addressing.pools
+        if pool.encapsulation_mode == "cross-subnet" and not pool.disabled and not plan.cross_subnet
+    ]
+    return conclude(
+        expected=expected,
+        examined=sum(len(capture.packets) for capture in encapsulation.captures),
+        what="captured packets",
+        measured=format_values(
+            (p.outer_source for each in encapsulation.captures for p in each.packets), "outer sources"
+        ),
+        violations=undeclared
+        + [
+            Finding(
+                qualify_name(host),
+                "node addresses in the outer header",
+                f"not encapsulated: {format_list(packets)}",
+                "a route bypasses the tunnel, or a node forwards pod traffic without SNAT",
+            )
+            for host, packets in leaked.items()
+        ],
+        gaps=[
+            *gap_findings(encapsulation.gaps, "captures"),
+            *gap_findings(addressing.gaps, "pools"),
+            *_failed_controls(encapsulation),
+            *_uncaptured_directions(plan, encapsulation),
+        ],
+    )
+
+
+def check_external_tunnel_packets(
+    plan: Plan, facts: EncapsulationFacts, underlay: Underlay, instances: Iterable[Instance] = ()
+) -> Verdict:
+    """Verify that tunnel packets from an external host reach no pod (NET-MTU-009)."""
+    expected = "tunnel packets from hosts that are not nodes of the mesh are dropped"
+    if plan.encapsulation is Encapsulation.NONE:
+        return not_applicable(expected, NO_ENCAPSULATION)
+    if facts.skip_reason:
+        return not_tested(expected, facts.skip_reason, opt_in=True)
+    controls = _by_target(packet for packet in facts.crafted if packet.sender is PacketOrigin.MESH_NODE)
+    external = [packet for packet in facts.crafted if packet.sender is PacketOrigin.EXTERNAL]
+    violations: defaultdict[str, list[CraftedTunnelPacket]] = defaultdict(list)
+    gaps = []
+    probed: defaultdict[NodeKey, set[str]] = defaultdict(set)
+    public = set(confirmed_public_addresses(underlay))
+    for packet in external:
+        node = qualify_name((packet.region, packet.node))
+        probed[packet.region, packet.node].add(str(packet.address))
+        if packet.arrived:
+            public.add(str(packet.address))
+            violations[packet.from_host].append(packet)
+        elif packet.arrived is None:
+            gaps.append(Finding(f"{packet.from_host} -> {node}", "a delivery result", packet.detail or "unknown"))
+        elif not any(control.arrived for control in controls.get((packet.region, packet.node), ())):
+            gaps.append(Finding(f"{packet.from_host} -> {node}", "control packets from nodes", "none arrived"))
+    unexposed = {str(instance.address) for instance in instances if instance.public_address is None}
+    private = {node for node, addresses in probed.items() if addresses <= unexposed}
+    if private and private == controls.keys() and not violations:
+        return not_tested(expected, "needs a node with a public address", opt_in=True)
+    gaps += [
+        Finding(
+            f"outside -> {qualify_name(node)}",
+            "a public address confirmed by an administrator's connection",
+            f"no control response from {format_list(sorted(probed[node]))}" if probed[node] else "no packet was sent",
+        )
+        for node in controls
+        if not probed[node] & public and node not in private
+    ]
+    return conclude(
+        expected=expected,
+        examined=len(external),
+        what="node addresses probed with external tunnel packets",
+        measured=format_values((packet.address for packet in external), "not delivered via"),
+        violations=[
+            Finding(
+                f"{sender} -> "
+                f"{format_list(sorted({qualify_name((packet.region, packet.node)) for packet in delivered}))}",
+                "external tunnel packets to be dropped",
+                f"delivered to pods via {format_list(sorted({str(packet.address) for packet in delivered}))}",
+                "neither the security groups nor the nodes restrict the source of tunnel packets",
+            )
+            for sender, delivered in violations.items()
+        ],
+        gaps=[*gap_findings(facts.gaps, "crafted", "external_hosts"), *gaps],
+    )
+
+
+def pcap_files(captures: Iterable[Capture]) -> dict[str, bytes]:
+    """Merge captures into one pcap file per host, keyed by file name."""
+    files: dict[str, bytes] = {}
+    for capture in captures:
+        if capture.pcap:
+            name = f"{qualify_name((capture.region, capture.host)).replace('/', '-')}.pcap"
+            content = b64decode(capture.pcap)
+            files[name] = files[name] + content[PCAP_HEADER_BYTES:] if name in files else content
+    return files
+
+
+def _direction(capture: Capture, packet: CapturedPacket) -> tuple[NodeKey, NodeKey]:
+    """Return the source and target node of a marked packet, which is either the probe or its reply."""
+    forward = capture.target.address in (packet.inner_destination, packet.outer_destination)
+    ends = (capture.source, capture.target) if forward else (capture.target, capture.source)
+    return _node(ends[0]), _node(ends[1])
+
+
+def _deviations(
+    encapsulation: Encapsulation,
+    packet: CapturedPacket,
+    source: IPv4Address | None,
+    target: IPv4Address | None,
+    devices: list[TunnelInterface],
+) -> Iterator[str]:
+    """Describe header mismatches, given the addresses of both nodes and the receiver's tunnel devices."""
+    if packet.inner_destination is None:
+        protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
+        yield f"not encapsulated ({protocol})"
+        return
+    if packet.protocol != PROTOCOLS[encapsulation]:
+        yield f"encapsulated with {PROTOCOL_NAMES.get(packet.protocol, f'protocol {packet.protocol}')}"
+        return
+    if devices and packet.port not in {device.port for device in devices}:
+        yield f"UDP port {packet.port}, but the receiver's tunnel uses {devices[0].port}"
+    elif devices and not any(device.port == packet.port and device.vni in (None, packet.vni) for device in devices):
+        yield f"VNI {packet.vni}, but the receiver's tunnel uses {devices[0].vni}"
+    if None not in (source, target) and (packet.outer_source, packet.outer_destination) != (source, target):
+        yield f"outer header {packet.outer_source} -> {packet.outer_destination} instead of {source} -> {target}"
+
+
+def _failed_controls(facts: EncapsulationFacts) -> Iterator[Finding]:
+    for capture in facts.captures:
+        if capture.answered and not capture.control_seen:
+            flow = f"{capture.source.address} -> {capture.target.address}"
+            yield Finding(
+                f"{qualify_name((capture.region, capture.host))}, {capture.interface or 'no interface'}",
+                f"packets of the successful probe {flow}",
+                "the probe was not captured",
+            )
+
+
+def _uncaptured_directions(plan: Plan, facts: EncapsulationFacts) -> Iterator[Finding]:
+    seen = {
+        (source[0], target[0])
+        for capture in facts.captures
+        for packet in capture.packets
+        if packet.marked
+        for source, target in [_direction(capture, packet)]
+    }
+    for a, b in plan.ordered_pairs():
+        if (a.name, b.name) not in seen:
+            yield Finding(f"{a.name} -> {b.name}", "marked packets", "no marked packet was captured")
+
+
+def _by_target(packets: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, list[CraftedTunnelPacket]]:
+    by_node: defaultdict[NodeKey, list[CraftedTunnelPacket]] = defaultdict(list)
+    for packet in packets:
+        by_node[packet.region, packet.node].append(packet)
+    return by_node
+
+
+def _node(endpoint: ProbeEndpoint) -> NodeKey:
+    return endpoint.region, endpoint.node
+
+
+def _outer_header(packet: CapturedPacket) -> str:
+    fields = {"IP protocol": packet.protocol, "port": packet.port}
+    return " ".join(f"{name} {value}" for name, value in fields.items() if value is not None)

@@ -1,55 +1,593 @@
-"""Check pod MTUs, path MTUs, large transfers and consistent tunnel settings."""
+"""Verify pod MTUs against the path MTU (PMTU), bulk transfers and consistent tunnel settings (NET-MTU)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.formation.client_access import judge_large_rows
-from meshproof.analysis.mtu.path_mtu import (
-    judge_bulk_transfers,
-    judge_equal_mtu,
-    judge_mtu_headroom,
-    judge_no_flannel,
-    judge_no_ipip,
-    judge_pod_pmtu,
-    judge_same_encapsulation,
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from meshproof import requirement
+from meshproof.analysis.cni_state import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
+from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.cidr import overlaps
+from meshproof.model.facts import (
+    Addressing,
+    AddressPool,
+    BulkTransfer,
+    Components,
+    Forwarding,
+    Inventory,
+    Mtu,
+    OversizeFailure,
+    PathMtu,
+    ProbeEndpoint,
 )
+from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.formatting import format_list, format_megabytes, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_counts, format_values
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.sampling import coverage_note
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.suites.mtu.database_pods import database_pod_findings
+
+TCP_HEADERS = 40
+"""Size of the IPv4 and TCP headers without options, in bytes."""
+
+CLOUD_PMTU = {"aws": 8500, "azure": 1500}
+"""Each cloud's cross-region PMTU in bytes, regardless of interface MTUs."""
+
+CLOUD_LIMIT_CAUSE = {
+    "aws": "AWS limits inter-region VPC peering to 8500 bytes, even if the interface MTU is 9001",
+    "azure": "Azure limits VNet traffic to 1500 bytes",
+}
+CLOUD_WITHOUT_IPIP = "azure"
+
+FLANNEL_DEVICE = re.compile(r"flannel([.-]|$)|cni0$")
+FLANNEL_POD = "kube-flannel-"
+
+RegionPair: TypeAlias = tuple[str, str]
 
 
-@pytest.mark.requirement("NET-MTU-001")
-def test_pod_mtu_allows_for_overhead(plan, facts, require):
-    require(judge_mtu_headroom(plan, facts.mtu))
+@dataclass(frozen=True)
+class PodMtuLimit:
+    """The largest pod MTU that a path supports.
+
+    Attributes:
+        pod_mtu: `underlay_mtu` minus the encapsulation overhead, in bytes.
+        underlay_mtu: PMTU between the nodes, in bytes.
+        reason: the source of that limit.
+    """
+
+    pod_mtu: int
+    underlay_mtu: int
+    reason: str
 
 
-@pytest.mark.requirement("NET-MTU-002")
-def test_path_mtu_equals_pod_mtu(plan, facts, require):
-    require(judge_pod_pmtu(plan, facts.mtu))
+def pod_mtu_limit(plan: Plan, underlay: PathMtu | None) -> PodMtuLimit:
+    """Derive the pod MTU limit from the lowest of the planned, cloud-imposed and measured underlay PMTU."""
+    planned, cloud = plan.underlay.path_mtu, plan.underlay.cloud
+    reason = f"the planned PMTU is {planned} bytes (underlay.path_mtu)"
+    if underlay is not None and underlay.largest is not None and underlay.largest > planned:
+        reason += f", though {underlay.largest} pass between nodes"
+    limits = [(planned, reason)]
+    if cloud in CLOUD_PMTU:
+        limits.append((CLOUD_PMTU[cloud], CLOUD_LIMIT_CAUSE[cloud]))
+    if underlay is not None and underlay.largest is not None:
+        limits.append((underlay.largest, f"between nodes: {_describe_pmtu(underlay)}"))
+    pmtu, reason = min(limits, key=lambda limit: limit[0])
+    return PodMtuLimit(pmtu - plan.overhead, pmtu, reason)
 
 
-@pytest.mark.requirement("NET-MTU-003")
-def test_bulk_transfers_do_not_stall(plan, facts, require):
-    require(judge_bulk_transfers(plan, facts.mtu))
+@requirement("NET-MTU-001")
+def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
+    """Verify that the pod MTU plus the encapsulation overhead fits the underlay PMTU (NET-MTU-001)."""
+    underlay = _NodePaths(plan, mtu)
+    pod_paths = _cross_region_paths(plan, mtu, on_host=False)
+    overhead = plan.overhead
+    protocols = plan.encapsulation.value + (f", {plan.encryption.value}" if plan.encrypted else "")
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
+    gaps = [*gap_findings(mtu.gaps, "paths"), *_unprobed_pairs(plan, pod_paths)]
+    for path in pod_paths:
+        if path.effective_mtu is None:
+            gaps.append(_path_gap(path, "the pod MTU"))
+            continue
+        limit = pod_mtu_limit(plan, underlay.between(path.source, path.target))
+        if path.effective_mtu > limit.pod_mtu and not _adapts_to_path(plan, path):
+            expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {overhead})"
+            deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].append(path)
+    return conclude(
+        expected=f"the pod MTU plus {overhead} bytes of overhead ({protocols}) fits the underlay PMTU",
+        examined=sum(path.effective_mtu is not None for path in pod_paths),
+        what=_describe_paths(pod_paths),
+        measured=f"largest pod MTU {max((path.effective_mtu or 0 for path in pod_paths), default=0)}, "
+        f"overhead {overhead}",
+        violations=_merge_deviations(deviations, pod_paths),
+        gaps=[*gaps, *underlay.unmeasured()],
+        warnings=[*underlay.remarks(), *_adaptation_remarks(plan, pod_paths)],
+    )
 
 
-@pytest.mark.requirement("NET-MTU-006")
-def test_encapsulation_is_consistent(plan, facts, require):
-    require(judge_same_encapsulation(plan, facts.inventory, facts.addressing, facts.components))
+@requirement("NET-MTU-002")
+def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
+    """Verify that packets of the pod MTU pass with DF set, and larger ones return an error (NET-MTU-002)."""
+    underlay = _NodePaths(plan, mtu)
+    pod_paths = _cross_region_paths(plan, mtu, on_host=False)
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
+    fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
+    oversized_mss: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
+    gaps = [*gap_findings(mtu.gaps), *_unprobed_pairs(plan, pod_paths)]
+    examined = 0
+    for path in pod_paths:
+        if path.effective_mtu is None or path.largest is None:
+            gaps.append(_path_gap(path, "a PMTU measurement"))
+            continue
+        examined += 1
+        if _adapts_to_path(plan, path):
+            continue
+        if path.mss is not None and path.mss + TCP_HEADERS > path.largest:
+            oversized_mss[path.mss, path.largest].add(_pair(path))
+        node_path = underlay.between(path.source, path.target)
+        outer = path.effective_mtu + plan.overhead
+        problem = _pmtu_deviation(path, path.effective_mtu, node_path, plan.overhead)
+        if problem is not None:
+            deviations[_pair(path), problem].append(path)
+        elif node_path is not None and node_path.largest is not None and outer > node_path.largest:
+            fragmented[outer, node_path.largest].add(_pair(path))
+    return conclude(
+        expected="packets of exactly the pod MTU pass between all regions with DF set; larger ones are rejected",
+        examined=examined,
+        measured=f"path MTU {format_list(sorted({path.largest for path in pod_paths if path.largest}))} bytes; "
+        + (
+            f"also measured in {pluralize(len(mtu.database_pods), 'real database pod')}"
+            if mtu.database_pods
+            else "probe pods only"
+        ),
+        what=_describe_paths(pod_paths),
+        violations=[
+            *_merge_deviations(deviations, pod_paths),
+            *database_pod_findings(mtu, failing_paths=bool(deviations)),
+        ],
+        gaps=gaps,
+        warnings=[
+            *(
+                f"{_format_pairs(pairs)}: encapsulated packets of {outer} bytes exceed the underlay PMTU of {pmtu} "
+                "and are fragmented, which reduces throughput and fails if fragments are filtered"
+                for (outer, pmtu), pairs in sorted(fragmented.items())
+            ),
+            *(
+                f"{_format_pairs(pairs)}: TCP MSS {mss} needs packets of at least {mss + TCP_HEADERS} bytes, but "
+                f"the PMTU is {largest}; connections stall on the first full segment unless PMTU discovery works"
+                for (mss, largest), pairs in sorted(oversized_mss.items())
+            ),
+            *underlay.black_holes(),
+            *_adaptation_remarks(plan, pod_paths),
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-MTU-007")
-def test_no_ipip_on_azure(plan, facts, require):
-    require(judge_no_ipip(plan, facts.inventory, facts.addressing, facts.components))
+@requirement("NET-MTU-003")
+def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
+    """Verify that bulk transfers between all regions complete within the stall budget (NET-MTU-003)."""
+    budget = plan.budgets.stall.total_seconds()
+    names = {region.name for region in plan.regions}
+    attempted = [transfer for transfer in mtu.transfers if {transfer.source.region, transfer.target.region} <= names]
+    started = [transfer for transfer in attempted if transfer.seconds > 0]
+    longest = max((transfer.longest_stall for transfer in started), default=0)
+    seen = {(transfer.source.region, transfer.target.region) for transfer in attempted}
+    return conclude(
+        expected=f"{format_megabytes(plan.bulk_bytes)} transfers between "
+        f"all regions complete with no stall over {budget:g} s",
+        examined=len(started),
+        what="cross-region bulk transfers",
+        measured=f"longest stall {longest:.2f} s, budget {budget:g} s",
+        violations=[finding for transfer in started for finding in _transfer_findings(transfer, budget)],
+        gaps=[
+            *gap_findings(mtu.gaps, "transfers"),
+            *(
+                Finding(
+                    f"{transfer.source.region} -> {transfer.target.region}",
+                    "a transfer",
+                    transfer.detail or "failed to start",
+                )
+                for transfer in attempted
+                if transfer.seconds <= 0
+            ),
+            *(
+                Finding(f"{a.name} -> {b.name}", "a transfer", "not attempted")
+                for a, b in plan.ordered_pairs()
+                if (a.name, b.name) not in seen
+            ),
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-MTU-008")
-def test_pod_mtu_is_consistent(plan, facts, require):
-    require(judge_equal_mtu(plan, facts.inventory, facts.mtu))
+@requirement("NET-MTU-006")
+def test_encapsulation_is_consistent(
+    plan: Plan, inventory: Inventory, addressing: Addressing, components: Components
+) -> Verdict:
+    """Verify that all nodes and IP pools use the planned encapsulation, in the same mode (NET-MTU-006)."""
+    planned = {region.name for region in plan.regions}
+    nodes = [datapath for datapath in components.datapaths if datapath.region in planned]
+    pools = [pool for pool in addressing.pools if pool.region in planned and _is_local_pool(plan, pool)]
+    kinds = Counter(datapath.encapsulation for datapath in nodes)
+    modes = Counter(
+        (pool.encapsulation, pool.encapsulation_mode)
+        for pool in pools
+        if pool.encapsulation == plan.encapsulation.value
+    )
+    encapsulation = plan.encapsulation.value
+    majority_mode = max(modes, key=lambda mode: (modes[mode], mode), default=None)
+    outliers: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
+    for datapath in nodes:
+        if datapath.encapsulation != encapsulation:
+            outliers[datapath.encapsulation].append((datapath.region, datapath.node))
+    seen = {datapath.region for datapath in nodes} | {pool.region for pool in pools}
+    # Without node probes, the verdict is based on the pools alone.
+    fact_gaps = [*addressing.gaps, *(gap for gap in components.gaps if nodes or gap.region not in seen)]
+    return conclude(
+        expected=f"all clusters encapsulate as planned ({encapsulation}), in the same mode",
+        examined=len(nodes) + len(pools),
+        what="nodes and IP pools",
+        measured=format_counts([*kinds.elements(), *(f"pool mode {pool.encapsulation_mode}" for pool in pools)]),
+        violations=[
+            *(
+                Finding(
+                    describe_nodes(affected, inventory),
+                    f"{encapsulation}, as on {kinds[encapsulation]} of {len(nodes)} nodes",
+                    kind,
+                    "tunnel endpoints drop packets with a different encapsulation"
+                    if len(kinds) > 1
+                    else "all nodes agree: check cni.encapsulation in the environment file",
+                )
+                for kind, affected in sorted(outliers.items())
+            ),
+            *(
+                Finding(
+                    f"{pool.region}: pool {pool.name} ({pool.cidr})",
+                    "{} {}, as in the other clusters".format(*majority_mode) if majority_mode else encapsulation,
+                    f"{pool.encapsulation} {pool.encapsulation_mode}",
+                    "forward and return traffic would be encapsulated differently" if majority_mode else None,
+                )
+                for pool in pools
+                if (pool.encapsulation, pool.encapsulation_mode) != majority_mode
+            ),
+        ],
+        gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
+    )
 
 
-@pytest.mark.requirement("NET-MTU-010")
-@pytest.mark.needs("database")
-def test_large_rows_cross_between_regions(plan, facts, require):
-    require(judge_large_rows(plan, facts.database))
+@requirement("NET-MTU-007")
+def test_no_ipip_on_azure(plan: Plan, inventory: Inventory, addressing: Addressing, components: Components) -> Verdict:
+    """Verify that neither the plan, an IP pool nor a node uses IP-in-IP on Azure (NET-MTU-007)."""
+    expected = "IP-in-IP is not used, because Azure drops it"
+    if plan.underlay.cloud != CLOUD_WITHOUT_IPIP:
+        return not_applicable(expected, "underlay.cloud is not azure")
+    ipip = Encapsulation.IPIP.value
+    planned = {region.name for region in plan.regions}
+    nodes = [datapath for datapath in components.datapaths if datapath.region in planned]
+    pools = [pool for pool in addressing.pools if pool.region in planned]
+    cause = "Azure drops packets of IP protocol 4: use VXLAN"
+    ipip_nodes = [(datapath.region, datapath.node) for datapath in nodes if datapath.encapsulation == ipip]
+    seen = {datapath.region for datapath in nodes}
+    return conclude(
+        expected=expected,
+        examined=len(nodes) + len(pools),
+        what="nodes and IP pools",
+        measured=format_counts([*(node.encapsulation for node in nodes), *(pool.encapsulation for pool in pools)]),
+        violations=[
+            *([Finding("the plan", "another encapsulation", ipip, cause)] if plan.encapsulation.value == ipip else []),
+            *(
+                [Finding(describe_nodes(ipip_nodes, inventory), "another encapsulation", ipip, cause)]
+                if ipip_nodes
+                else []
+            ),
+            *(
+                Finding(f"{pool.region}: pool {pool.name} ({pool.cidr})", "another encapsulation", ipip, cause)
+                for pool in pools
+                if ipip in pool.encapsulation
+            ),
+        ],
+        gaps=[
+            *gap_findings(components.gaps),
+            *gap_findings(addressing.gaps),
+            *missing_region_gaps(plan, seen, "the encapsulation of its nodes"),
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-MTU-011")
-def test_flannel_is_removed(plan, facts, require):
-    require(judge_no_flannel(plan, facts.inventory, facts.forwarding))
+@requirement("NET-MTU-008")
+def test_pod_mtu_is_consistent(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
+    """Verify that pods have the same MTU on all nodes (NET-MTU-008)."""
+    by_node: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
+    pod_paths = _cross_region_paths(plan, mtu, on_host=False)
+    for path in pod_paths:
+        if path.effective_mtu is not None:
+            by_node[path.source.region, path.source.node].add(path.effective_mtu)
+    sizes = Counter(size for mtus in by_node.values() for size in mtus)
+    majority = max(sizes, key=lambda size: (sizes[size], -size), default=None)
+    outliers: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
+    for node, mtus in sorted(by_node.items()):
+        for size in sorted(mtus - {majority}):
+            outliers[size].append(node)
+    return conclude(
+        expected="pods have the same MTU in all clusters" + (f" ({majority})" if majority else ""),
+        examined=len(by_node),
+        what="nodes with probe pods",
+        measured=f"pod MTU {majority}",
+        violations=[
+            Finding(
+                f"pods on {describe_nodes(nodes, inventory)}",
+                f"an MTU of {majority}, as on {sizes[majority]} of {len(by_node)} nodes",
+                f"an MTU of {size}",
+                "the CNI has a different MTU on these nodes, or the pods predate an MTU change",
+            )
+            for size, nodes in sorted(outliers.items())
+            if majority is not None
+        ],
+        gaps=[
+            *gap_findings(mtu.gaps, "paths"),
+            *missing_region_gaps(plan, {region for region, _ in by_node}, "the MTU of its pods"),
+            *(
+                _path_gap(path, "the MTU of the pod")
+                for path in pod_paths
+                if (path.source.region, path.source.node) not in by_node
+            ),
+        ],
+    )
+
+
+@requirement("NET-MTU-011")
+def test_flannel_is_removed(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
+    """Verify that no node has a Flannel device, pod, annotation or k3s setting (NET-MTU-011)."""
+    nodes = planned_nodes(plan, inventory)
+    observed = {(link.region, link.node) for link in forwarding.links}
+    remnants: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
+    for link in forwarding.links:
+        if FLANNEL_DEVICE.match(link.name):
+            remnants[f"device {link.name}"].append((link.region, link.node))
+    for pod in inventory.pods:
+        if pod.name.startswith(FLANNEL_POD) and pod.node:
+            remnants["Flannel pod"].append((pod.region, pod.node))
+    for node in nodes:
+        key = (node.region, node.name)
+        annotations = dict(node.annotations)
+        if any(name.startswith(FLANNEL_ANNOTATION) for name in annotations):
+            remnants["Flannel annotations"].append(key)
+        arguments = annotations.get(K3S_ARGUMENTS, "")
+        if '"server"' in arguments:
+            for pattern, problem, flag in K3S_REQUIRED:
+                if not pattern.search(arguments):
+                    remnants[f"k3s was started without {flag}: {problem}"].append(key)
+    return conclude(
+        expected="no node has a Flannel device, pod, annotation or k3s setting",
+        examined=sum((node.region, node.name) in observed for node in nodes),
+        what="nodes",
+        measured=format_values((link.name for link in forwarding.links if link.kind == "vxlan"), "VXLAN devices:"),
+        violations=[
+            Finding(
+                describe_nodes(affected, inventory),
+                "Flannel to be disabled and removed",
+                remnant,
+                "Flannel is or was installed; its VXLAN port, UDP 8472, conflicts with Cilium's",
+            )
+            for remnant, affected in sorted(remnants.items())
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(
+                node_gap(node, "its network devices", forwarding.gaps)
+                for node in nodes
+                if (node.region, node.name) not in observed
+            ),
+        ],
+    )
+
+
+class _NodePaths:
+    """An index of the PMTUs measured between nodes."""
+
+    def __init__(self, plan: Plan, mtu: Mtu) -> None:
+        self._planned = plan.underlay.path_mtu
+        self._paths = _cross_region_paths(plan, mtu, on_host=True)
+        self._by_nodes = {_nodes(path.source, path.target): path for path in self._paths}
+        self._lowest: dict[RegionPair, PathMtu] = {}
+        for path in self._paths:
+            known = self._lowest.get(_pair(path))
+            if path.largest is not None and (known is None or path.largest < (known.largest or 0)):
+                self._lowest[_pair(path)] = path
+
+    def between(self, source: ProbeEndpoint, target: ProbeEndpoint) -> PathMtu | None:
+        """Return the path between two pods' nodes or, if unmeasured, the lowest PMTU between their regions."""
+        direct = self._by_nodes.get(_nodes(source, target))
+        if direct is not None and direct.largest is not None:
+            return direct
+        return self._lowest.get((source.region, target.region))
+
+    def unmeasured(self) -> list[Finding]:
+        """Return a gap for each region pair whose node probes all failed."""
+        pairs = {_pair(path): path for path in self._paths if _pair(path) not in self._lowest}
+        return [_path_gap(path, "a PMTU measurement") for path in pairs.values()]
+
+    def remarks(self) -> list[str]:
+        """Warn if the underlay PMTU is unmeasured or lower than planned."""
+        if not self._paths:
+            return ["underlay PMTU not measured (no host-network probe pods); assuming underlay.path_mtu"]
+        below_plan: defaultdict[str, set[RegionPair]] = defaultdict(set)
+        for pair, path in self._lowest.items():
+            if path.largest is not None and path.largest < self._planned:
+                below_plan[_describe_pmtu(path)].add(pair)
+        return [
+            f"{_format_pairs(pairs)}, between nodes: {limit}; planned {self._planned}"
+            for limit, pairs in below_plan.items()
+        ]
+
+    def black_holes(self) -> list[str]:
+        """Warn about PMTU black holes between nodes."""
+        holes: defaultdict[str, set[RegionPair]] = defaultdict(set)
+        for path in self._paths:
+            if path.refusal is OversizeFailure.SILENT_DROP:
+                holes[_describe_pmtu(path)].add(_pair(path))
+        return [f"{_format_pairs(pairs)}, between nodes: {limit}" for limit, pairs in sorted(holes.items())]
+
+
+def _adapts_to_path(plan: Plan, path: PathMtu) -> bool:
+    """Return whether unencapsulated TCP adapts to a PMTU that is below the pod MTU but no lower than planned.
+
+    The Amazon VPC CNI gives pods an MTU of 9001 by default, which no path between regions carries.
+    """
+    if plan.encapsulation is not Encapsulation.NONE or plan.encrypted or path.largest is None:
+        return False
+    clamped = path.mss is not None and path.mss + TCP_HEADERS <= path.largest
+    discovered = path.refusal is OversizeFailure.FRAGMENTATION_NEEDED
+    return plan.underlay.path_mtu <= path.largest < (path.effective_mtu or 0) and (discovered or clamped)
+
+
+def _adaptation_remarks(plan: Plan, paths: Iterable[PathMtu]) -> list[str]:
+    sizes = {(path.effective_mtu, path.largest) for path in paths if _adapts_to_path(plan, path)}
+    return [
+        f"pods with MTU {mtu} rely on PMTU discovery or MSS clamping for a PMTU of {pmtu}"
+        for mtu, pmtu in sorted(sizes)
+    ]
+
+
+def _pmtu_deviation(
+    path: PathMtu, pod_mtu: int, node_path: PathMtu | None, overhead: int
+) -> tuple[str, str, str] | None:
+    """Return (expected, observed, cause) if a pod path violates NET-MTU-002."""
+    largest = path.largest or 0
+    if largest < pod_mtu:
+        return f"packets of {pod_mtu} bytes pass unfragmented", _describe_pmtu(path), _cause(path, node_path, overhead)
+    if path.refused is None:
+        return f"packets of {pod_mtu + 1} bytes are rejected", "oversized packets were delivered", "a hop ignores DF"
+    if path.refusal in (OversizeFailure.LOCAL, OversizeFailure.FRAGMENTATION_NEEDED):
+        return None
+    expected = f"EMSGSIZE or ICMP Fragmentation Needed at {path.refused} bytes"
+    if path.refusal is OversizeFailure.SILENT_DROP:
+        return expected, _describe_pmtu(path), _cause(path, node_path, overhead)
+    return expected, path.detail or "unknown error", ""
+
+
+def _cause(path: PathMtu, node_path: PathMtu | None, overhead: int) -> str:
+    exceeds_underlay = (
+        node_path is not None and node_path.largest is not None and (path.refused or 0) + overhead > node_path.largest
+    )
+    if path.refusal is OversizeFailure.SILENT_DROP and exceeds_underlay and node_path is not None:
+        return (
+            f"with {overhead} bytes of overhead, packets exceed the underlay PMTU of {node_path.largest}; "
+            "the outer header has DF set, and no ICMP error reaches the pods"
+        )
+    if path.refusal is OversizeFailure.SILENT_DROP:
+        return "a hop has a lower MTU and its ICMP errors (type 3, code 4) are filtered, or a firewall filters by size"
+    if path.refusal is OversizeFailure.FRAGMENTATION_NEEDED:
+        return "the pod MTU exceeds the MTU of the tunnel or a later hop"
+    return path.detail
+
+
+def _describe_pmtu(path: PathMtu) -> str:
+    if path.refusal is OversizeFailure.SILENT_DROP:
+        return f"PMTU {path.largest}, black hole from {path.refused} bytes"
+    if path.refusal is OversizeFailure.FRAGMENTATION_NEEDED:
+        next_hop = f" (next-hop MTU {path.reported})" if path.reported else ""
+        return f"PMTU {path.largest}, ICMP Fragmentation Needed from {path.refused_by}{next_hop}"
+    if path.refusal is OversizeFailure.LOCAL:
+        return f"PMTU {path.largest}, limited by the sender's MTU"
+    return f"PMTU {path.largest}" + (f" ({path.detail})" if path.detail else "")
+
+
+def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Finding]:
+    progress = (
+        f"{format_megabytes(transfer.sent)} of {format_megabytes(transfer.requested)} in {transfer.seconds:.1f} s"
+    )
+    retransmits = f", {pluralize(transfer.retransmits, 'segment')} retransmitted" if transfer.retransmits else ""
+    subject = f"{transfer.source.region} -> {transfer.target.region}"
+    if transfer.longest_stall > budget:
+        yield Finding(
+            subject,
+            f"no stall over {budget:g} s",
+            f"stalled for {transfer.longest_stall:.1f} s: {progress}{retransmits}",
+            "full-size segments are lost repeatedly: a PMTU black hole or a traffic policer",
+        )
+    elif transfer.sent < transfer.requested:
+        # Slow but steady progress is not an MTU problem, so the finding names another layer.
+        yield Finding(
+            subject,
+            f"{format_megabytes(transfer.requested)} to arrive",
+            f"{progress}{retransmits}",
+            "throughput is too low",
+            Layer.ENCAPSULATION,
+        )
+
+
+def _cross_region_paths(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]:
+    names = {region.name for region in plan.regions}
+    return [
+        path
+        for path in mtu.paths
+        if path.source.on_host is on_host
+        and path.source.region != path.target.region
+        and {path.source.region, path.target.region} <= names
+    ]
+
+
+def _describe_paths(paths: Iterable[PathMtu]) -> str:
+    pairs = {((path.source.region, path.source.node), (path.target.region, path.target.node)) for path in paths}
+    return f"cross-region pod paths{coverage_note(pairs)}"
+
+
+def _unprobed_pairs(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
+    attempted = {_pair(path) for path in paths}
+    return [
+        Finding(f"{a.name} -> {b.name}", "a PMTU probe", "not probed")
+        for a, b in plan.ordered_pairs()
+        if (a.name, b.name) not in attempted
+    ]
+
+
+def _path_gap(path: PathMtu, expected: str) -> Finding:
+    ends = [qualify_name((end.region, end.node)) for end in (path.source, path.target)]
+    kind = "node" if path.source.on_host else "pod on"
+    return Finding(f"{kind} {ends[0]} -> {ends[1]}", expected, path.detail or "no reply at any packet size")
+
+
+def _merge_deviations(
+    deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[PathMtu]], paths: Iterable[PathMtu]
+) -> list[Finding]:
+    """Return one finding per distinct deviation. An end is named by its region, or by its nodes if others conform."""
+    probed: defaultdict[RegionPair, list[PathMtu]] = defaultdict(list)
+    for path in paths:
+        probed[_pair(path)].append(path)
+
+    def describe(affected: Iterable[ProbeEndpoint], ends: Iterable[ProbeEndpoint]) -> str:
+        nodes = sorted({(end.region, end.node) for end in affected})
+        whole_region = len(nodes) == len({end.node for end in ends})
+        return nodes[0][0] if whole_region else format_list(map(qualify_name, nodes))
+
+    pairs: defaultdict[tuple[str, str, str], list[RegionPair]] = defaultdict(list)
+    for (pair, deviation), affected in deviations.items():
+        sources = describe((path.source for path in affected), (path.source for path in probed[pair]))
+        targets = describe((path.target for path in affected), (path.target for path in probed[pair]))
+        pairs[deviation].append((sources, targets))
+    return [
+        Finding(_format_pairs(ends), expected, observed, cause or None)
+        for (expected, observed, cause), ends in sorted(pairs.items(), key=lambda entry: -len(entry[1]))
+    ]
+
+
+def _format_pairs(pairs: Iterable[RegionPair]) -> str:
+    return format_list(f"{a} -> {b}" for a, b in sorted(pairs))
+
+
+def _pair(path: PathMtu) -> RegionPair:
+    return path.source.region, path.target.region
+
+
+def _nodes(source: ProbeEndpoint, target: ProbeEndpoint) -> tuple[str, str, str, str]:
+    return source.region, source.node, target.region, target.node
+
+
+def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
+    """Return whether the pool allocates addresses to pods of its own cluster."""
+    return pool.allocates_to_pods and overlaps(plan.region(pool.region).pod_cidrs, pool.cidr)

@@ -1,44 +1,194 @@
-"""Network policy allows the declared connections."""
+"""Verify that network policy allows the declared connections (NET-POL-005, 006, 008, 009, 012)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.policy.judges.allowed import (
-    judge_clients,
-    judge_console_port,
-    judge_database_ports,
-    judge_dns,
-    judge_intra_region,
+from collections.abc import Hashable, Iterable
+
+from meshproof import requirement
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.judges.flows import (
+    check_allowed,
+    flows_by_intent,
+    format_tcp_ports,
+    observed_flows,
+    unused_test_pods,
 )
-from meshproof.analysis.policy.judges.propagation import judge_baseline
-
-pytestmark = pytest.mark.needs("policy")
-
-
-@pytest.mark.requirement("NET-POL-001")
-def test_pods_without_a_role_connect(plan, facts, require):
-    require(judge_baseline(plan, facts.policies, facts.enforcement))
-
-
-@pytest.mark.requirement("NET-POL-005")
-def test_database_pods_reach_each_other_on_the_sql_port(plan, facts, require):
-    require(judge_database_ports(plan, facts.policies, facts.enforcement))
+from meshproof.analysis.policy.judges.intent import DNS_PORT, DNS_PROTOCOLS, intent_of, is_local_dns_query
+from meshproof.analysis.policy.judges.observed import ObservedFlow, format_protocol_port, role_of
+from meshproof.model.facts import (
+    Enforcement,
+    PeerKind,
+    Policies,
+)
+from meshproof.model.plan import CLIENT, DATABASE, Plan
+from meshproof.model.verdict import Verdict, not_applicable, not_tested
 
 
-@pytest.mark.requirement("NET-POL-006")
-def test_database_pods_reach_each_other_on_the_console_port(plan, facts, require):
-    require(judge_console_port(plan, facts.policies, facts.enforcement))
+@requirement("NET-POL-005", needs=["policy"])
+def test_database_pods_reach_each_other_on_the_sql_port(
+    plan: Plan, policies: Policies, enforcement: Enforcement
+) -> Verdict:
+    """Verify cross-region connections between database pods on the SQL and RPC ports (NET-POL-005)."""
+    console = database_of(plan).console_port
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b and port != console}
+    return _judge_between_database_pods(plan, policies, enforcement, declared)
 
 
-@pytest.mark.requirement("NET-POL-008")
-def test_database_traffic_inside_a_region_is_allowed(plan, facts, require):
-    require(judge_intra_region(plan, facts.policies, facts.enforcement))
+@requirement("NET-POL-006", needs=["policy"])
+def test_database_pods_reach_each_other_on_the_console_port(
+    plan: Plan, policies: Policies, enforcement: Enforcement
+) -> Verdict:
+    """Verify cross-region connections between database pods on the HTTP port (NET-POL-006)."""
+    console = database_of(plan).console_port
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b and port == console}
+    return _judge_between_database_pods(plan, policies, enforcement, declared)
 
 
-@pytest.mark.requirement("NET-POL-009")
-def test_database_pods_reach_dns(plan, facts, require):
-    require(judge_dns(plan, facts.policies, facts.enforcement))
+@requirement("NET-POL-008", needs=["policy"])
+def test_database_traffic_inside_a_region_is_allowed(
+    plan: Plan, policies: Policies, enforcement: Enforcement
+) -> Verdict:
+    """Verify that database pods reach their local peers and their declared dependencies (NET-POL-008)."""
+    intent = intent_of(plan)
+    # Without test pods, a region's only database pod has no peer.
+    real = [
+        each.region
+        for each in enforcement.participants
+        if (each.kind, each.role, each.family) == (PeerKind.MEMBER, DATABASE, 4)
+    ]
+    alone = {gap.region for gap in unused_test_pods(enforcement) if real.count(gap.region) == 1}
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a == b and a not in alone}
+    others = {role.name for role in intent.roles} - {DATABASE}
+    cases = {DATABASE: declared} | {role: _dependency_ports(plan, policies, role) for role in sorted(others)}
+    expected = "database pods reach each other within a region, and reach their declared dependencies"
+    if alone and not any(cases.values()):
+        return not_tested(expected, "needs two database pods in a region, or a dependency", opt_in=True)
+    return check_allowed(
+        plan,
+        policies,
+        enforcement,
+        [
+            flow
+            for flow in _intended_direct_flows(plan, enforcement)
+            if role_of(flow.source) == DATABASE
+            and (role_of(flow.target) in others or (role_of(flow.target) == DATABASE and not flow.cross_region))
+        ],
+        expected=expected,
+        key=lambda flow: (role_of(flow.target), (flow.source.region, flow.target.region, flow.trial.port)),
+        required={
+            (role, key): name
+            for role, ports in cases.items()
+            for key, name in _describe_required(ports, DATABASE, role).items()
+        },
+        what="connections from database pods to local peers and dependencies",
+    )
 
 
-@pytest.mark.requirement("NET-POL-012")
-def test_declared_clients_reach_sql(plan, facts, require):
-    require(judge_clients(plan, facts.policies, facts.enforcement))
+@requirement("NET-POL-009", needs=["policy"])
+def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+    """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
+    return check_allowed(
+        plan,
+        policies,
+        enforcement,
+        [flow for flow in observed_flows(enforcement) if is_local_dns_query(flow) and role_of(flow.source) == DATABASE],
+        expected="database pods reach their cluster DNS over UDP and TCP",
+        key=lambda flow: (flow.source.region, flow.trial.protocol),
+        required={
+            (region.name, protocol): f"{protocol} {DNS_PORT} from {DATABASE} pods of {region.name} to its DNS"
+            for region in plan.regions
+            for protocol in DNS_PROTOCOLS
+        },
+        what="DNS queries from database pods",
+    )
+
+
+@requirement("NET-POL-012", needs=["policy"])
+def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+    """Verify that each declared client role reaches the database (NET-POL-012)."""
+    intent = intent_of(plan)
+    sources = [role.name for role in intent.roles if role.name != DATABASE]
+    required: dict[Hashable, str] = {
+        (source, key): name if _has_test_pods(plan, source) else f"{name} (needs probes.workload_access)"
+        for source in sources
+        for key, name in _describe_required(_client_ports(plan, policies, source), source, DATABASE).items()
+    }
+    if not any(_declared_ports(plan, source, DATABASE) for source in sources):
+        return not_applicable("declared clients reach the database", "policy.allow declares no clients of the database")
+    return check_allowed(
+        plan,
+        policies,
+        enforcement,
+        [
+            flow
+            for flow in _intended_direct_flows(plan, enforcement)
+            if role_of(flow.source) in sources and role_of(flow.target) == DATABASE
+        ],
+        expected="declared clients reach the database on their declared ports",
+        key=lambda flow: (role_of(flow.source), (flow.source.region, flow.target.region, flow.trial.port)),
+        required=required,
+        what="connections from declared clients to database pods",
+    )
+
+
+def _judge_between_database_pods(
+    plan: Plan, policies: Policies, enforcement: Enforcement, declared: set[tuple[str, str, int]]
+) -> Verdict:
+    ports = {port for _, _, port in declared}
+    if not ports:
+        return not_applicable("database pods of all regions reach each other", "policy.allow lists no such port")
+    return check_allowed(
+        plan,
+        policies,
+        enforcement,
+        [
+            flow
+            for flow in _intended_direct_flows(plan, enforcement)
+            if flow.between(DATABASE, DATABASE) and flow.cross_region and flow.trial.port in ports
+        ],
+        expected=f"database pods of every region reach those of every other on {format_tcp_ports(ports)}",
+        key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
+        required=_describe_required(declared, DATABASE, DATABASE),
+        what=f"cross-region connections between database pods on {format_tcp_ports(ports)}",
+    )
+
+
+def _intended_direct_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
+    return [flow for flow in flows_by_intent(enforcement, intent_of(plan))[True] if flow.direct]
+
+
+def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str, int]]:
+    """Return the (source region, target region, port) triples that the intent allows between two roles."""
+    intent, names = intent_of(plan), [region.name for region in plan.regions]
+    return {(a, b, port) for a in names for b in names for port in intent.ports((source, a), (target, b))}
+
+
+def _client_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
+    """Return the `_declared_ports` from a role to the database, for the regions in which it can be probed."""
+    declared = _declared_ports(plan, role, DATABASE)
+    return {each for each in declared if _has_test_pods(plan, role) or each[0] in _regions_with(plan, policies, role)}
+
+
+def _has_test_pods(plan: Plan, role: str) -> bool:
+    """Only the run's own clients are created in a role's namespace. Other such roles are probed from real pods."""
+    return role == CLIENT or not intent_of(plan).role(role).namespaces
+
+
+def _regions_with(plan: Plan, policies: Policies, role: str) -> set[str]:
+    """Database pods do not represent another role, such as one that consists of their whole namespace."""
+    selector, database = map(intent_of(plan).role, (role, DATABASE))
+    pods = (pod for pod in policies.endpoints if pod.address and not pod.has_role(database))
+    return {pod.region for pod in pods if pod.has_role(selector)}
+
+
+def _dependency_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
+    """Return the `_declared_ports` from the database to a role, for the regions in which the role has pods."""
+    regions = _regions_with(plan, policies, role)
+    return {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, role) if b in regions}
+
+
+def _describe_required(declared: Iterable[tuple[str, str, int]], source: str, target: str) -> dict[Hashable, str]:
+    return {
+        (a, b, port): f"{format_protocol_port('TCP', port)}, {source} pods of {a} -> {target} pods of {b}"
+        for a, b, port in sorted(declared)
+    }

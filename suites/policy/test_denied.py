@@ -1,34 +1,274 @@
 """Network policy denies undeclared traffic, including bypass attempts."""
 
-import pytest
+from __future__ import annotations
 
+from collections.abc import Hashable, Iterable, Iterator
+from dataclasses import replace
+
+from meshproof import requirement
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.judges.access_table import render_access_table
-from meshproof.analysis.policy.judges.denied import (
-    judge_undeclared_egress,
-    judge_undeclared_ingress,
-    judge_undeclared_ports,
+from meshproof.analysis.policy.judges.closed_world import remainder_findings
+from meshproof.analysis.policy.judges.flows import (
+    check_denied,
+    flows_by_intent,
+    observed_flows,
+    probe_gaps,
+    unused_test_pods,
 )
-from meshproof.analysis.policy.judges.propagation import judge_new_connections
+from meshproof.analysis.policy.judges.intent import intent_of
+from meshproof.analysis.policy.judges.observed import (
+    PROPAGATION_MODES,
+    FlowResult,
+    ObservedFlow,
+    describe_participant,
+    role_of,
+)
+from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.model import Direction
+from meshproof.model.facts import (
+    Enforcement,
+    FlowTrial,
+    Participant,
+    PeerKind,
+    Policies,
+    PortSweep,
+    ProbeMode,
+    ProbeOutcome,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.facts.policy import TEST_PODS_UNUSED
+from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.verdict import Finding, Verdict
+from meshproof.storage.evidence import Evidence
 
-pytestmark = pytest.mark.needs("policy")
+_MAX_LISTED_PORTS = 8
+_MAX_LISTED_GAPS = 3
+_NO_LISTENERS = "UDP and SCTP denials follow from the policy objects; to probe them, set probes.workload_access: listen"
 
 
-@pytest.mark.requirement("NET-POL-007")
-def test_undeclared_ports_are_denied(plan, facts, evidence, require):
-    evidence.text("access.md", render_access_table(plan, facts.policies, facts.enforcement))
-    require(judge_undeclared_ports(plan, facts.policies, facts.enforcement))
+@requirement("NET-POL-007", needs=["policy"])
+def test_undeclared_ports_are_denied(
+    plan: Plan, policies: Policies, enforcement: Enforcement, evidence: Evidence
+) -> Verdict:
+    evidence.text("access.md", render_access_table(plan, policies, enforcement))
+    return check_undeclared_ports(plan, policies, enforcement)
 
 
-@pytest.mark.requirement("NET-POL-011")
-def test_undeclared_ingress_is_denied(plan, facts, require):
-    require(judge_undeclared_ingress(plan, facts.policies, facts.enforcement))
+def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+    """Verify that only the declared ports are open between database pods (NET-POL-007)."""
+    names = [region.name for region in plan.regions]
+    predictor = PolicyPredictor(plan, policies, enforcement.participants)
+    excess, unknown = remainder_findings(plan, policies, enforcement, None)
+    senders = {flow.source for flow in observed_flows(enforcement) if flow.source.kind is PeerKind.MEMBER}
+    without_listeners = {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
+    open_ports, scan_gaps = _sweep_findings(plan, enforcement, predictor)
+    required: dict[Hashable, str] = {
+        (a, b, protocol): f"undeclared {protocol} ports, {DATABASE} pods of {a} -> {DATABASE} pods of {b}"
+        for a in names
+        for b in names
+        for protocol in (("TCP",) if b in without_listeners else ("TCP", "UDP"))
+        if a != b
+    }
+    return check_denied(
+        [flow for flow in _undeclared_flows(plan, enforcement) if flow.between(DATABASE, DATABASE)],
+        predictor,
+        enforcement,
+        expected="only the declared ports are open between database pods",
+        key=lambda flow: (flow.source.region, flow.target.region, flow.trial.protocol),
+        required=required,
+        gaps=[
+            *unknown,
+            *probe_gaps(enforcement),
+            *_sweep_gaps(plan, enforcement),
+            *scan_gaps,
+            *_ipv6_gaps(plan, enforcement),
+        ],
+        violations=[*open_ports, *excess],
+        what="probes of undeclared ports between database pods",
+        warnings=[*_sctp_warnings(enforcement), *([_NO_LISTENERS] if without_listeners else [])],
+    )
 
 
-@pytest.mark.requirement("NET-POL-013")
-def test_undeclared_egress_is_denied(plan, facts, require):
-    require(judge_undeclared_egress(plan, facts.policies, facts.enforcement))
+@requirement("NET-POL-011", needs=["policy"])
+def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+    """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
+    excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
+    names = [region.name for region in plan.regions]
+    required: dict[Hashable, str] = {
+        (a, b, port): f"TCP {port}, pods of {a} without a role -> {DATABASE} pods of {b}"
+        for a in names
+        for b in names
+        for port in database_of(plan).ports
+    }
+    return check_denied(
+        [
+            flow
+            for flow in _undeclared_flows(plan, enforcement)
+            if flow.trial.mode is ProbeMode.SPOOFED
+            or (role_of(flow.target) == DATABASE and role_of(flow.source) != DATABASE)
+        ],
+        PolicyPredictor(plan, policies, enforcement.participants),
+        enforcement,
+        expected="database pods accept only the declared roles on the declared ports",
+        key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
+        required=required,
+        violations=excess,
+        gaps=[*unknown, *probe_gaps(enforcement), *_bypass_gaps(enforcement), *_ipv6_gaps(plan, enforcement)],
+        what="probes of undeclared ingress to database pods",
+        warnings=[
+            *_node_port_warnings(enforcement),
+            *_spoofing_warnings(enforcement),
+            *(["NodePorts and spoofing were not tested over IPv6"] if plan.dual_stack else []),
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-POL-015")
-def test_policy_applies_to_changed_pods(plan, facts, require):
-    require(judge_new_connections(plan, facts.policies, facts.enforcement))
+@requirement("NET-POL-013", needs=["policy"])
+def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+    """Verify that egress from database pods is limited to the declared roles and DNS (NET-POL-013)."""
+    excess, unknown = remainder_findings(plan, policies, enforcement, Direction.EGRESS)
+    required: dict[Hashable, str] = {
+        (region.name, PeerKind.NO_ROLE): f"{DATABASE} pods of {region.name} -> pods without a role"
+        for region in plan.regions
+    }
+    if plan.egress:
+        required |= {
+            (region.name, PeerKind.OUTSIDE): f"{DATABASE} pods of {region.name} -> external host {plan.egress.address}"
+            for region in plan.regions
+        }
+    return check_denied(
+        [
+            flow
+            for flow in _undeclared_flows(plan, enforcement)
+            if role_of(flow.source) == DATABASE and role_of(flow.target) != DATABASE
+        ],
+        PolicyPredictor(plan, policies, enforcement.participants),
+        enforcement,
+        expected="database pods reach only the declared destinations and cluster DNS",
+        key=lambda flow: (flow.source.region, flow.target.kind),
+        required=required,
+        violations=excess,
+        gaps=[*unknown, *probe_gaps(enforcement), *_ipv6_gaps(plan, enforcement)],
+        what="probes of undeclared egress from database pods",
+    )
+
+
+def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
+    """A datagram to a real pod without a listener can show only that it was not denied."""
+    return [
+        flow
+        for flow in flows_by_intent(enforcement, intent_of(plan))[False]
+        if flow.trial.mode not in PROPAGATION_MODES
+        and (
+            (flow.target.kind, flow.trial.protocol) != (PeerKind.MEMBER, "UDP")
+            or flow.has_listener
+            or flow.result is FlowResult.PASSED
+        )
+    ]
+
+
+def _sctp_warnings(enforcement: Enforcement) -> Iterator[str]:
+    if regions := [gap.region for gap in enforcement.gaps if gap.parts == ("sctp",)]:
+        yield f"SCTP to pods of {format_list(regions)} was not probed: no SCTP socket could be opened on their nodes"
+
+
+def _ipv6_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
+    for region in () if plan.dual_stack else enforcement.ipv6 or ():
+        observed = "their IPv6 addresses were not probed: set regions[].ipv6_pod_cidr"
+        yield Finding(f"pods of {region}", "probes of every IP family", observed)
+
+
+def _spoofing_warnings(enforcement: Enforcement) -> Iterator[str]:
+    if skipped := [gap for gap in enforcement.gaps if gap.parts == ("spoofing-disabled",)]:
+        detail = format_list((f"{gap.subject}: {gap.error}" for gap in skipped), limit=_MAX_LISTED_GAPS)
+        yield f"source address spoofing was not tested: {detail}"
+
+
+def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
+    if unused := unused_test_pods(enforcement):
+        regions = format_list(gap.region for gap in unused)
+        yield f"NodePorts and spoofing need database test pods, and were not tested in {regions}: {unused[0].error}"
+    if closed := [gap for gap in enforcement.gaps if gap.parts == ("closed-node-ports",)]:
+        detail = format_list((f"{gap.region}: {gap.subject}: {gap.error}" for gap in closed), limit=_MAX_LISTED_GAPS)
+        yield f"unreachable NodePorts cannot bypass policy and were not tested: {detail}"
+
+
+def _bypass_gaps(enforcement: Enforcement) -> Iterator[Finding]:
+    failed = [gap for gap in enforcement.gaps if gap.parts in (("node-ports",), ("spoofing",))]
+    yield from gap_findings(failed)
+    reported = any({"node-ports", "closed-node-ports", TEST_PODS_UNUSED} & {*gap.parts} for gap in enforcement.gaps)
+    if not reported and not any(trial.mode is ProbeMode.NODE_PORT for trial in enforcement.trials):
+        yield Finding("NodePorts", "a test for policy bypass", "not probed: this needs hostNetwork probe pods")
+
+
+def _sweeps(
+    plan: Plan, enforcement: Enforcement
+) -> Iterator[tuple[PortSweep, Participant, Participant, frozenset[int]]]:
+    """Yield (sweep, source, target, declared ports)."""
+    for sweep in enforcement.sweeps:
+        source, target = enforcement.participants[sweep.source], enforcement.participants[sweep.target]
+        listed_ports = intent_of(plan).ports((role_of(source), source.region), (role_of(target), target.region))
+        yield sweep, source, target, listed_ports if sweep.protocol == "TCP" else frozenset()
+
+
+def _sweep_findings(
+    plan: Plan, enforcement: Enforcement, predictor: PolicyPredictor
+) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for the undeclared ports that a sweep reached."""
+    violations, scan_gaps = [], []
+    for sweep, source, target, allowed in _sweeps(plan, enforcement):
+        by_reason: dict[str, list[int]] = {}
+        for port in sweep.reached:
+            if port not in allowed:
+                trial = FlowTrial(sweep.source, sweep.target, sweep.protocol, port, ProbeOutcome.OPEN)
+                by_reason.setdefault(predictor.unrepresentative_reason(ObservedFlow(source, target, trial)), []).append(
+                    port
+                )
+        for reason, undeclared in by_reason.items():
+            ports = format_list(_port_ranges(undeclared), limit=_MAX_LISTED_PORTS)
+            detail = (
+                f"{pluralize(len(undeclared), 'undeclared port')} open in a sweep of {_describe_sweep(sweep)}: {ports}"
+            )
+            finding = Finding(
+                f"{describe_participant(source)} -> {describe_participant(target)}",
+                "only declared ports to be open",
+                detail,
+            )
+            if reason:
+                scan_gaps.append(replace(finding, observed=f"{detail}; {reason}"))
+            else:
+                violations.append(finding)
+    return violations, scan_gaps
+
+
+def _sweep_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
+    yield from gap_findings((gap for gap in enforcement.gaps if gap.parts == ("sweeps",)), "sweeps")
+    for sweep, source, target, allowed in _sweeps(plan, enforcement):
+        subject = f"{describe_participant(source)} -> {describe_participant(target)}, {_describe_sweep(sweep)}"
+        if sweep.undecided:
+            detail = (
+                f"no result for {pluralize(len(sweep.undecided), 'port')}: {format_list(_port_ranges(sweep.undecided))}"
+            )
+            yield Finding(subject, "a result for every port", detail)
+        control = allowed.intersection(sweep.ports or range(sweep.first, sweep.last + 1))
+        if missed := control.difference(sweep.reached):
+            yield Finding(
+                subject, "the declared ports to respond (control)", f"{format_list(sorted(missed))} did not respond"
+            )
+
+
+def _describe_sweep(sweep: PortSweep) -> str:
+    return (f"{len(sweep.ports)} of " if sweep.ports else "") + f"{sweep.protocol} {sweep.first}-{sweep.last}"
+
+
+def _port_ranges(ports: Iterable[int]) -> list[str]:
+    """Collapse consecutive ports: ["1-21", "8081"]."""
+    runs: list[list[int]] = []
+    for port in sorted(ports):
+        if runs and port == runs[-1][1] + 1:
+            runs[-1][1] = port
+        else:
+            runs.append([port, port])
+    return [str(first) if first == last else f"{first}-{last}" for first, last in runs]

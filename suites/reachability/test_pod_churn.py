@@ -1,29 +1,36 @@
 """Pod-to-pod reachability: convergence after pod creation, deletion and IP reuse."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.routing.convergence import judge_convergence
+from collections.abc import Sequence
+from datetime import timedelta
+
+from meshproof import requirement
+from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Verdict
 from meshproof.probes.runtime.mesh import concurrently
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.scenarios.pod_churn import PodChurn
+from meshproof.storage.evidence import Evidence
 
 REUSE_ATTEMPTS = 3
 """Not every CNI honors a requested IP, and other workloads may be allocated it first."""
 
 
-@pytest.mark.requirement("NET-POD-010")
-def test_new_pods_are_reachable_within_budget(plan, churn, evidence, require):
+@requirement("NET-POD-010")
+def test_new_pods_are_reachable_within_budget(plan: Plan, churn: PodChurn, evidence: Evidence) -> Verdict:
     budget = plan.budgets.pod_ready
     concurrently(lambda region: start_pod(churn, region.name, budget), plan.regions)
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            f"a new pod is reachable from every other cluster within {budget.total_seconds():g} s of starting",
-            churn.history,
-        )
+    return check_convergence(
+        f"a new pod is reachable from every other cluster within {budget.total_seconds():g} s of starting",
+        churn.history,
     )
 
 
-def start_pod(churn, region, budget):
+def start_pod(churn: PodChurn, region: str, budget: timedelta) -> None:
     """Create a pod, and wait until the other regions reach it."""
     control = churn.probe_pods(on_host=False, inside=region)[-1]
     observers = churn.remote_observers(outside=region)
@@ -33,9 +40,8 @@ def start_pod(churn, region, budget):
         churn.await_convergence(subject, observers, churn.reachable(pod), appears=True, budget=budget)
 
 
-@pytest.mark.exclusive  # a pod of another check could be allocated the released IP
-@pytest.mark.requirement("NET-POD-011")
-def test_pod_ip_is_released_and_reused(plan, churn, evidence, require):
+@requirement("NET-POD-011", exclusive=True)
+def test_pod_ip_is_released_and_reused(plan: Plan, churn: PodChurn, evidence: Evidence) -> Verdict:
     region, budget = plan.regions[0], plan.budgets.pod_ready
     control = churn.probe_pods(on_host=False, inside=region.name)[-1]
     observers = churn.remote_observers(outside=region.name)
@@ -43,16 +49,14 @@ def test_pod_ip_is_released_and_reused(plan, churn, evidence, require):
         reuse_pod_ip(churn, region.name, control.node, observers, budget)
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            "a deleted pod's IP stops responding and, if reused, reaches the new pod, each within "
-            f"{budget.total_seconds():g} s",
-            churn.history,
-        )
+    return check_convergence(
+        "a deleted pod's IP stops responding and, if reused, reaches the new pod, each within "
+        f"{budget.total_seconds():g} s",
+        churn.history,
     )
 
 
-def reuse_pod_ip(churn, region, node, observers, budget):
+def reuse_pod_ip(churn: PodChurn, region: str, node: str, observers: Sequence[ProbePod], budget: timedelta) -> None:
     """Create and delete a pod, then request its IP for a new pod, monitoring reachability at each step."""
     first = churn.start(region, node)
     subject = f"first pod at {first.address}"

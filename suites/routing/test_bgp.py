@@ -1,52 +1,419 @@
-"""Check cluster identifiers, route reflectors and BGP sessions."""
+"""Verify Calico's route reflectors, BGPPeers and BGP sessions (NET-ROUTE, MESH-CP)."""
 
-import pytest
+from __future__ import annotations
 
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from meshproof import requirement
 from meshproof.analysis.routing.bgp import (
-    judge_ebgp_sessions,
-    judge_full_mesh_disabled,
-    judge_ibgp_sessions,
-    judge_peer_addresses,
-    judge_reflector_redundancy,
-    judge_reflectors,
+    describe_state,
+    down_cause,
+    identity_gaps,
+    peer_covers,
 )
-from meshproof.analysis.routing.cluster_id import judge_cluster_identities
+from meshproof.analysis.routing.expected import (
+    ExpectedSession,
+    expected_ibgp_sessions,
+    is_reflector,
+    list_border_nodes,
+    list_reflectors,
+)
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
+    BgpPeering,
+    BgpSession,
+    Inventory,
+    MeshConfiguration,
+    Node,
+    Routing,
+)
+from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.shared_rows import reporting_nodes
+from meshproof.model.formatting import format_list, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import BgpTopology, Plan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+RECOMMENDED_REFLECTORS = 2
+FULL_MESH = "cni.bgp is full-mesh"
 
 
-@pytest.mark.requirement("NET-ROUTE-001")
-def test_cluster_identifiers_are_unique(plan, facts, require):
-    require(judge_cluster_identities(plan, facts.configuration))
+@requirement("NET-ROUTE-002")
+def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
+    """Verify that Calico's node-to-node mesh is disabled (NET-ROUTE-002)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("the node-to-node mesh is disabled", FULL_MESH)
+    identities = {identity.region: identity for identity in configuration.identities}
+    meshed = Counter((session.region, session.node) for session in routing.sessions if session.name.startswith("Mesh_"))
+    return conclude(
+        expected="the node-to-node mesh is disabled in every cluster, and no node has a mesh session",
+        examined=sum(identity.full_node_mesh is not None for identity in identities.values()),
+        what="clusters",
+        measured=f"{meshed.total()} of {len(routing.sessions)} BGP sessions are mesh sessions",
+        violations=[
+            *(
+                Finding(f"cluster {region}", "node-to-node mesh disabled", "nodeToNodeMeshEnabled is true or unset")
+                for region, identity in identities.items()
+                if identity.full_node_mesh
+            ),
+            *(
+                Finding(
+                    f"node {qualify_name(node)}",
+                    "sessions with route reflectors only",
+                    pluralize(number, "mesh session"),
+                )
+                for node, number in sorted(meshed.items())
+            ),
+        ],
+        gaps=[
+            *gap_findings([*configuration.gaps, *routing.gaps]),
+            *identity_gaps(plan, configuration),
+            *(
+                Finding(f"cluster {region}", "nodeToNodeMeshEnabled to be observed", "its value is unknown")
+                for region, identity in identities.items()
+                if identity.full_node_mesh is None
+            ),
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-ROUTE-002")
-def test_full_mesh_is_disabled(plan, facts, require):
-    require(judge_full_mesh_disabled(plan, facts.configuration, facts.routing))
+@requirement("NET-ROUTE-003")
+def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
+    """Verify that every cluster has a route reflector with a unique cluster id (NET-ROUTE-003)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("every cluster has a route reflector", FULL_MESH)
+    ids = {(override.region, override.node): override.reflector_cluster_id for override in configuration.node_overrides}
+    violations: list[Finding] = []
+    clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
+    examined = 0
+    for region in plan.regions:
+        nodes = [node for node in inventory.nodes if node.region == region.name]
+        reflector_nodes = [node for node in nodes if is_reflector(region, node)]
+        if nodes and not reflector_nodes:
+            selector = region.route_reflector_selector or format_list(region.route_reflector_nodes)
+            violations.append(
+                Finding(
+                    f"cluster {region.name}",
+                    f"a route reflector ({selector})",
+                    f"none of its {pluralize(len(nodes), 'node')} is a route reflector",
+                    "without a reflector the cluster exchanges no routes",
+                )
+            )
+        for node in reflector_nodes:
+            examined += 1
+            cluster_id = ids.get((node.region, node.name))
+            subject = f"reflector {qualify_name((node.region, node.name))}"
+            if cluster_id is None:
+                cause = "a node without a cluster id does not reflect routes"
+                violations.append(Finding(subject, "a route reflector cluster id", "no cluster id", cause))
+                continue
+            clusters_by_id[cluster_id].add(region.name)
+            if region.cluster_id is not None and cluster_id != region.cluster_id:
+                violations.append(Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}"))
+    violations += [
+        Finding(
+            format_list(sorted(clusters)),
+            "distinct route reflector cluster ids",
+            f"share {cluster_id}",
+            _shared_id_effect(clusters, configuration),
+        )
+        for cluster_id, clusters in sorted(clusters_by_id.items())
+        if len(clusters) > 1
+    ]
+    return conclude(
+        expected="every cluster has a route reflector with a cluster id that no other cluster uses",
+        examined=examined,
+        what="route reflectors",
+        measured=format_groups(((region, value) for (region, _), value in ids.items()), "cluster id"),
+        violations=violations,
+        gaps=[*gap_findings(inventory.gaps), *_node_gaps(plan, inventory)],
+        reference_gaps=gap_findings(configuration.gaps),
+    )
 
 
-@pytest.mark.requirement("NET-ROUTE-003")
-def test_clusters_have_reflectors(plan, facts, require):
-    require(judge_reflectors(plan, facts.inventory, facts.configuration))
+def _shared_id_effect(clusters: set[str], configuration: MeshConfiguration) -> str:
+    """Describe the effect of a shared cluster id. CLUSTER_LIST does not leave the AS (RFC 4456, section 8)."""
+    asns = [identity.as_number for identity in configuration.identities if identity.region in clusters]
+    if len(set(asns)) < len(asns):
+        return "within one AS, a reflector drops routes that carry its own cluster id"
+    return "the id was copied from another cluster; routing is unaffected as long as the ASNs differ"
 
 
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("NET-ROUTE-004")
-def test_reflectors_are_redundant(plan, facts, require):
-    require(judge_reflector_redundancy(plan, facts.inventory))
+@requirement("NET-ROUTE-004", needs=["bgp"])
+def test_reflectors_are_redundant(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that every cluster has at least two Ready route reflectors (NET-ROUTE-004)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("route reflectors are redundant", FULL_MESH)
+    observed = [region for region in plan.regions if any(node.region == region.name for node in inventory.nodes)]
+    violations = []
+    for region in observed:
+        ready = sum(node.ready for node in list_reflectors(plan, inventory, region.name))
+        required = max(RECOMMENDED_REFLECTORS, len(region.route_reflector_nodes))
+        if ready < required:
+            # The subjects differ so that a waiver for a single reflector does not cover a cluster with none.
+            violations.append(
+                Finding(
+                    f"single route reflector of {region.name}" if ready == 1 else f"cluster {region.name}",
+                    pluralize(required, "Ready route reflector"),
+                    f"{pluralize(ready, 'route reflector')} Ready, expected {required}",
+                    "a cluster that loses its last reflector exchanges no routes",
+                )
+            )
+    return conclude(
+        expected=f"every cluster has at least {RECOMMENDED_REFLECTORS} Ready route reflectors",
+        examined=len(observed),
+        what="clusters",
+        measured=format_values(
+            n.name for each in observed for n in list_reflectors(plan, inventory, each.name) if n.ready
+        ),
+        violations=violations,
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
+    )
 
 
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("NET-ROUTE-005")
-def test_ibgp_sessions_are_established(plan, facts, require):
-    require(judge_ibgp_sessions(plan, facts.inventory, facts.configuration, facts.routing))
+@requirement("NET-ROUTE-005", needs=["bgp"])
+def test_ibgp_sessions_are_established(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Verdict:
+    """Verify the iBGP sessions of each node with its route reflectors, or in the full mesh (NET-ROUTE-005)."""
+    peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
+    expected = f"every node has an Established iBGP session with each {peer} of its cluster"
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
+        return not_applicable(expected, "every cluster has a single node")
+    index = _SessionIndex(routing, configuration)
+    sessions = list(expected_ibgp_sessions(plan, inventory))
+    faults: list[_SessionFault] = []
+    unobserved: list[Node] = []
+    for session in sessions:
+        # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
+        reverse = ExpectedSession(session.peer, session.node, session.peer_as)
+        ends = [end for end in (session, reverse) if index.is_observed(end.node)]
+        unobserved += [end.node for end in (session, reverse) if end not in ends]
+        errors = [fault for end in ends if (fault := index.check(end))]
+        # Report a failed session once, preferring the end that indicates a cause.
+        faults += sorted(errors, key=lambda fault: fault.cause is None)[:1]
+    return conclude(
+        expected=expected,
+        examined=len(sessions),
+        what="iBGP sessions",
+        measured=_describe_sessions(plan, routing, internal=True),
+        violations=_group_findings(faults, inventory),
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
+            *_reflector_gaps(plan, inventory),
+        ],
+    )
 
 
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("NET-ROUTE-006")
-def test_ebgp_sessions_are_established(plan, facts, require):
-    require(judge_ebgp_sessions(plan, facts.inventory, facts.configuration, facts.routing))
+@requirement("NET-ROUTE-006", needs=["bgp"])
+def test_ebgp_sessions_are_established(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Verdict:
+    """Verify that every route reflector, or one node of a full mesh, peers with each remote cluster (NET-ROUTE-006)."""
+    index = _SessionIndex(routing, configuration)
+    peerings = list(_cluster_peerings(plan, inventory, index))
+    faults: list[_SessionFault] = []
+    unobserved: list[Node] = []
+    for sessions in peerings:
+        unread = [node for each in sessions for node in (each.node, each.peer) if not index.is_observed(node)]
+        errors = {each: index.check(each) for each in sessions if index.is_observed(each.node)}
+        up = [each for each, error in errors.items() if error is None]
+        if not up and len(errors) == len(sessions):
+            faults += filter(None, errors.values())
+            continue
+        # One end stays Established until its hold timer expires, so the other must confirm it.
+        reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in up]
+        remote_errors = [index.check(each) for each in reverse if index.is_observed(each.node)]
+        if all(remote_errors):
+            unobserved += unread
+            faults += () if unread else filter(None, remote_errors)
+    speaker = "cluster" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
+    return conclude(
+        expected=f"every {speaker} has an Established BGP session with each remote cluster's ASN: "
+        + format_list((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
+        examined=len(peerings),
+        what=f"BGP peerings of a {speaker} with a remote cluster",
+        measured=_describe_sessions(plan, routing, internal=False),
+        violations=_group_findings(dict.fromkeys(faults), inventory),
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
+            *_reflector_gaps(plan, inventory),
+        ],
+    )
 
 
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("NET-ROUTE-007")
-def test_peer_ips_are_current(plan, facts, require):
-    require(judge_peer_addresses(plan, facts.inventory, facts.configuration))
+def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
+    """Yield groups of cross-cluster sessions. One session of each group must be Established."""
+    for region, remote in plan.ordered_pairs():
+        nodes, peers = (list_border_nodes(plan, inventory, each.name) for each in (region, remote))
+        groups = [[ExpectedSession(node, peer, remote.as_number) for peer in peers] for node in nodes]
+        if plan.bgp is BgpTopology.FULL_MESH:
+            candidates = [session for group in groups for session in group]
+            groups = [
+                [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
+            ]
+        yield from filter(None, groups)
+
+
+@requirement("NET-ROUTE-007", needs=["bgp"])
+def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
+    """Verify that cross-cluster BGPPeers point to current border nodes of all remote clusters (NET-ROUTE-007)."""
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
+    planned = {region.name: region for region in plan.regions}
+    violations: list[Finding] = []
+    border = {node for name in planned for node in list_border_nodes(plan, inventory, name)}
+    role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
+    peered: defaultdict[str, set[str]] = defaultdict(set)
+    examined = 0
+    for peering in configuration.peerings:
+        if peering.region not in planned or not _is_cross_cluster(plan, peering):
+            continue
+        examined += 1
+        owner = owners.get(peering.peer_ip) if peering.peer_ip else None
+        subject = f"BGPPeer {peering.name} of {peering.region}"
+        if owner is None:
+            violations.append(
+                Finding(
+                    subject,
+                    f"the InternalIP of a remote {role}",
+                    f"peerIP {peering.peer_ip or 'is empty'}, which belongs to no node",
+                    f"the {role} was replaced, or peerIP was never set",
+                )
+            )
+        elif owner.region == peering.region or owner not in border:
+            violations.append(
+                Finding(
+                    subject,
+                    f"the InternalIP of a remote {role}",
+                    f"peerIP {peering.peer_ip} is node {qualify_name((owner.region, owner.name))}, not a remote {role}",
+                )
+            )
+        else:
+            peered[peering.region].add(owner.region)
+    observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
+    violations += [
+        Finding(f"cluster {region.name}", f"a peering with {other.name}", f"no BGPPeer names a {role} of {other.name}")
+        for region, other in plan.ordered_pairs()
+        if region.name in observed and other.name in observed and other.name not in peered[region.name]
+    ]
+    return conclude(
+        expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
+        examined=examined,
+        what="cross-cluster BGPPeers",
+        measured=format_groups((peering.region, peering.peer_ip) for peering in configuration.peerings),
+        violations=violations,
+        gaps=gap_findings(configuration.gaps) + identity_gaps(plan, configuration),
+        reference_gaps=gap_findings(inventory.gaps),
+    )
+
+
+@dataclass(frozen=True)
+class _SessionFault:
+    """A deviation at one end of a session."""
+
+    node: Node
+    peer: Node
+    expected: str
+    observed: str
+    cause: str | None
+
+
+class _SessionIndex:
+    """Observed BGP sessions, indexed by node."""
+
+    def __init__(self, routing: Routing, configuration: MeshConfiguration) -> None:
+        self._peerings = configuration.peerings
+        self._sessions: defaultdict[tuple[str, str], list[BgpSession]] = defaultdict(list)
+        for session in routing.sessions:
+            self._sessions[session.region, session.node].append(session)
+        self._with_routes = reporting_nodes(routing.routes)
+        self._gaps = routing.gaps
+
+    def is_observed(self, node: Node) -> bool:
+        """Return whether the node's sessions were read. A RIB without a gap shows that an empty list is genuine."""
+        key = (node.region, node.name)
+        queried = key in self._with_routes and not any(gap.names_node(*key) for gap in self._gaps)
+        return key in self._sessions or queried
+
+    def find(self, planned: ExpectedSession) -> list[BgpSession]:
+        """Return the node's sessions with the peer, in any state."""
+        sessions, address = self._sessions.get((planned.node.region, planned.node.name), ()), planned.peer.internal_ip
+        return [session for session in sessions if address is not None and session.peer_address == address]
+
+    def check(self, planned: ExpectedSession) -> _SessionFault | None:
+        """Return the deviation at the session's local end; None if it is Established with the planned ASN."""
+        node, peer = planned.node, planned.peer
+        expected = "an Established session" + (f" with AS {planned.peer_as}" if planned.peer_as else "")
+        sessions = self.find(planned)
+        if not sessions:
+            return _SessionFault(
+                node, peer, expected, "session not configured", _missing_cause(node, peer, self._peerings)
+            )
+        session = max(sessions, key=lambda candidate: candidate.established)
+        if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
+            observed = f"configured for AS {session.peer_as}, {describe_state(session)}"
+            cause = f"the peer ASN is {session.peer_as}, but {planned.peer_as} is planned"
+            return _SessionFault(node, peer, expected, observed, cause)
+        if not session.established:
+            return _SessionFault(node, peer, expected, describe_state(session), down_cause(session))
+        return None
+
+
+def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:
+    """Merge identical deviations with the same peer into one finding each, largest group first."""
+    groups: defaultdict[_SessionFault, list[Node]] = defaultdict(list)
+    for fault in faults:
+        groups[replace(fault, node=fault.peer)].append(fault.node)
+    return [
+        Finding(
+            f"{describe_nodes([(node.region, node.name) for node in nodes], inventory)} -> "
+            f"{qualify_name((fault.peer.region, fault.peer.name))} ({fault.peer.internal_ip})",
+            fault.expected,
+            fault.observed,
+            fault.cause,
+        )
+        for fault, nodes in sorted(groups.items(), key=lambda group: -len(group[1]))
+    ]
+
+
+def _missing_cause(node: Node, peer: Node, peerings: Sequence[BgpPeering]) -> str | None:
+    if any(peer_covers(peering, node, peer) for peering in peerings):
+        return "a matching BGPPeer exists, but calico-node has not applied it"
+    return f"no BGPPeer of {node.region} selects these two nodes"
+
+
+def _is_cross_cluster(plan: Plan, peering: BgpPeering) -> bool:
+    """Return whether a BGPPeer has the address or the ASN of another cluster, unlike one for a ToR or cloud router."""
+    if peering.peer_ip is None:
+        return peering.peer_selector is None  # an unfinished BGPPeer
+    foreign_asn = peering.as_number != plan.region(peering.region).as_number
+    return any(
+        (foreign_asn and peering.as_number == other.as_number) or covers(other.node_cidrs, peering.peer_ip)
+        for other in plan.others(peering.region)
+    )
+
+
+def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    return missing_region_gaps(plan, (node.region for node in inventory.nodes), "its nodes")
+
+
+def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    """Return gaps for clusters whose expected sessions are undefined. NET-ROUTE-003 reports the violation."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return _node_gaps(plan, inventory)
+    return [
+        Finding(f"cluster {region.name}", "a route reflector", "none of its nodes is a route reflector")
+        for region in plan.regions
+        if not list_reflectors(plan, inventory, region.name)
+    ]
+
+
+def _describe_sessions(plan: Plan, routing: Routing, *, internal: bool) -> str:
+    """Count the session ends by peer AS and state, either within clusters or between them."""
+    cidrs = {region.name: region.node_cidrs for region in plan.regions}
+    ends = (end for end in routing.sessions if covers(cidrs.get(end.region, ()), end.peer_address) == internal)
+    return format_counts(f"{end.region} -> AS {end.peer_as or 'unknown'} {end.state}" for end in ends)

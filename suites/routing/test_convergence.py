@@ -1,32 +1,44 @@
 """Check route convergence after pod creation and deletion, a node drain and a CNI agent restart."""
 
+from __future__ import annotations
+
 import time
+from collections.abc import Sequence
 from datetime import timedelta
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 
-import pytest
-
-from meshproof.analysis.addressing.allocation import find_borrowable_address, find_free_block
-from meshproof.analysis.routing.convergence import judge_convergence
-from meshproof.analysis.routing.expected import remote_blocks
+from meshproof import requirement
+from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.analysis.routing.expected import is_reflector, remote_blocks
+from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
+from meshproof.model.facts import (
+    Addressing,
+    Inventory,
+    Node,
+)
 from meshproof.model.layer import Layer
-from meshproof.model.verdict import not_applicable
+from meshproof.model.plan import Plan, RegionPlan
+from meshproof.model.verdict import Verdict, not_applicable
+from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.control_plane_outage import in_ipcache
+from meshproof.scenarios.node_drain import NodeDrain
+from meshproof.scenarios.pod_churn import PodChurn
+from meshproof.storage.evidence import Evidence
 
 IPAM_TIMEOUT = timedelta(seconds=5)
 """The time allowed for Calico IPAM to record or release a block affinity."""
 
 
-@pytest.mark.disruptive
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("NET-ROUTE-017")
-def test_routes_converge_within_budget(plan, facts, churn, evidence, require):
+@requirement("NET-ROUTE-017", needs=["bgp"], disruptive=True)
+def test_routes_converge_within_budget(
+    plan: Plan, inventory: Inventory, churn: PodChurn, evidence: Evidence
+) -> Verdict:
     region, budget = plan.regions[0], plan.budgets.convergence
     observers = churn.probe_pods(on_host=True, outside=region.name)
     addressing = churn.addressing()
     cidrs = [block.cidr for block in addressing.blocks if block.region == region.name and block.node]
     if churn.check_baseline(region.name, observers, churn.has_routes(cidrs), what=f"the routes to {region.name}"):
-        if borrowed := find_borrowable_address(region, facts.inventory, addressing):
+        if borrowed := find_borrowable_address(region, inventory, addressing):
             borrow_and_return(churn, *borrowed, observers, budget)
         elif spare := find_free_block(region, addressing):
             claim_and_release(churn, churn.probe_pods(on_host=True, inside=region.name)[-1], spare, observers, budget)
@@ -34,15 +46,15 @@ def test_routes_converge_within_budget(plan, facts, churn, evidence, require):
             churn.record_gap(region.name, "a new block", f"every block of {region.pod_cidr} is allocated")
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            f"a route advertisement and its withdrawal each reach all remote nodes within {budget.total_seconds():g} s",
-            churn.history,
-        )
+    return check_convergence(
+        f"a route advertisement and its withdrawal each reach all remote nodes within {budget.total_seconds():g} s",
+        churn.history,
     )
 
 
-def borrow_and_return(churn, node, address, observers, budget):
+def borrow_and_return(
+    churn: PodChurn, node: Node, address: IPv4Address, observers: Sequence[ProbePod], budget: timedelta
+) -> None:
     """Run a pod with an address from another node's block: its /32 is advertised, and withdrawn when the pod ends."""
     pod = churn.start(node.region, node.name, address=address)
     if pod.address != address:
@@ -56,7 +68,9 @@ def borrow_and_return(churn, node, address, observers, budget):
     churn.await_convergence(str(route), observers, churn.has_routes([route]), appears=False, budget=budget, cause=cause)
 
 
-def claim_and_release(churn, host, block, observers, budget):
+def claim_and_release(
+    churn: PodChurn, host: ProbePod, block: IPv4Network, observers: Sequence[ProbePod], budget: timedelta
+) -> None:
     """Run a pod in an unallocated block, and time the block's advertisement and withdrawal."""
     since = time.monotonic()
     pod = churn.start(host.region, host.node, address=block[1])
@@ -78,10 +92,8 @@ def claim_and_release(churn, host, block, observers, budget):
         churn.record_gap(host.region, f"the withdrawal of {block}", reason)
 
 
-@pytest.mark.disruptive
-@pytest.mark.needs("tunnel-map")
-@pytest.mark.requirement("NET-ROUTE-017")
-def test_ipcache_converges_within_budget(plan, churn, evidence, require):
+@requirement("NET-ROUTE-017", needs=["tunnel-map"], disruptive=True)
+def test_ipcache_converges_within_budget(plan: Plan, churn: PodChurn, evidence: Evidence) -> Verdict:
     region, budget = plan.regions[0], plan.budgets.convergence
     existing = churn.probe_pods(on_host=False, inside=region.name)[-1]
     observers = churn.probe_pods(on_host=False, outside=region.name)
@@ -96,17 +108,14 @@ def test_ipcache_converges_within_budget(plan, churn, evidence, require):
         churn.await_convergence(subject, observers, condition, appears=False, budget=budget, cause=cause)
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            f"remote agents learn a new pod IP, and its removal, within {budget.total_seconds():g} s each",
-            churn.history,
-        )
+    return check_convergence(
+        f"remote agents learn a new pod IP, and its removal, within {budget.total_seconds():g} s each",
+        churn.history,
     )
 
 
-@pytest.mark.disruptive
-@pytest.mark.requirement("NET-ROUTE-017")
-def test_drained_node_stays_reachable(plan, churn, drain, evidence, require):
+@requirement("NET-ROUTE-017", disruptive=True)
+def test_drained_node_stays_reachable(plan: Plan, churn: PodChurn, drain: NodeDrain, evidence: Evidence) -> Verdict:
     budget = plan.budgets.convergence
     expected = (
         f"an evicted pod becomes unreachable, and its replacement reachable, within {budget.total_seconds():g} s each; "
@@ -114,8 +123,7 @@ def test_drained_node_stays_reachable(plan, churn, drain, evidence, require):
     )
     region = next((region for region in plan.regions if region.node_count > 1), None)
     if region is None:
-        require(not_applicable(expected, "every cluster has a single node"))
-        return
+        return not_applicable(expected, "every cluster has a single node")
     remaining = churn.probe_pods(on_host=False, inside=region.name)[-1]
     observers = churn.remote_observers(outside=region.name)
     control = f"pod {remaining.address}, which stays on {remaining.node}"
@@ -127,10 +135,12 @@ def test_drained_node_stays_reachable(plan, churn, drain, evidence, require):
             drain_and_uncordon(churn, drain, region.name, remaining.node, observers, budget)
 
     churn.save_evidence(evidence)
-    require(judge_convergence(expected, churn.history))
+    return check_convergence(expected, churn.history)
 
 
-def drain_and_uncordon(churn, drain, region, node, observers, budget):
+def drain_and_uncordon(
+    churn: PodChurn, drain: NodeDrain, region: str, node: str, observers: Sequence[ProbePod], budget: timedelta
+) -> None:
     """Cordon a node, evict a pod and schedule a replacement; then uncordon the node and schedule a pod on it."""
     evicted = churn.start(region, node)
     subject = f"pod {evicted.address} on {node}"
@@ -151,16 +161,15 @@ def drain_and_uncordon(churn, drain, region, node, observers, budget):
     churn.await_convergence(subject, observers, churn.reachable(new_pod), appears=True, budget=budget)
 
 
-@pytest.mark.disruptive
-@pytest.mark.requirement("NET-ROUTE-021")
-def test_routes_recover_after_agent_restart(plan, facts, churn, evidence, require):
+@requirement("NET-ROUTE-021", disruptive=True)
+def test_routes_recover_after_agent_restart(
+    plan: Plan, inventory: Inventory, addressing: Addressing, churn: PodChurn, evidence: Evidence
+) -> Verdict:
     region, budget = plan.regions[0], plan.budgets.convergence
     host = churn.probe_pods(on_host=True, inside=region.name)[-1]
     observers = churn.probe_pods(on_host=True, outside=region.name)
-    outbound = [block.cidr for block in remote_blocks(plan, facts.inventory, facts.addressing)[region.name]]
-    inbound = [
-        block.cidr for block in facts.addressing.blocks if (block.region, block.node) == (region.name, host.node)
-    ]
+    outbound = [block.cidr for block in remote_blocks(plan, inventory, addressing)[region.name]]
+    inbound = [block.cidr for block in addressing.blocks if (block.region, block.node) == (region.name, host.node)]
 
     refused = "the peers do not accept the restarted agent's connections"
     changed = "the agent loaded a different configuration on restart"
@@ -180,10 +189,40 @@ def test_routes_recover_after_agent_restart(plan, facts, churn, evidence, requir
             )
 
     churn.save_evidence(evidence)
-    require(
-        judge_convergence(
-            f"within {budget.total_seconds():g} s after the routing agent of {host.node} restarted, "
-            "its sessions and the routes from and to the node are restored",
-            churn.history,
-        )
+    return check_convergence(
+        f"within {budget.total_seconds():g} s after the routing agent of {host.node} restarted, "
+        "its sessions and the routes from and to the node are restored",
+        churn.history,
     )
+
+
+def find_borrowable_address(
+    region: RegionPlan, inventory: Inventory, addressing: Addressing
+) -> tuple[Node, IPv4Address] | None:
+    """Return a Ready node and a free address in another node's block that it would advertise as a /32, or None.
+
+    A node exports no route inside its own blocks, so only a route reflector can borrow from a route reflector.
+    """
+    nodes = {node.name: node for node in inventory.nodes if node.region == region.name and node.ready}
+    candidates = (
+        (borrower, address)
+        for borrower in sorted(nodes.values(), key=lambda node: is_reflector(region, node))
+        for block in addressing.blocks
+        if block.region == region.name and covers(region.pod_cidrs, block.cidr) and block.confirmed
+        if (lender := nodes.get(block.node or "")) and lender is not borrower
+        if is_reflector(region, borrower) or not is_reflector(region, lender)
+        for address in sorted(set(block.cidr.hosts()) - set(block.addresses), reverse=True)
+    )
+    return next(candidates, None)
+
+
+def find_free_block(region: RegionPlan, addressing: Addressing) -> IPv4Network | None:
+    """Return the highest block in the region's pod CIDR that overlaps no allocated block, or None."""
+    allocated = PrefixTable((block.cidr, block) for block in addressing.blocks)
+    owned = {block.cidr for block in addressing.blocks}
+    for index in reversed(range(2 ** (region.block_size - region.pod_cidr.prefixlen))):
+        first = int(region.pod_cidr.network_address) + (index << (ADDRESS_BITS - region.block_size))
+        cidr = IPv4Network((first, region.block_size))
+        if not allocated.longest(cidr) and not any(other.subnet_of(cidr) for other in owned):
+            return cidr
+    return None

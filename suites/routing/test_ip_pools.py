@@ -1,39 +1,337 @@
 """Check IP pools for remote CIDRs, SNAT exemptions and allowed tunnel sources."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.reachability.matrix import judge_source_preserved
-from meshproof.analysis.routing.ip_pools import (
-    judge_masquerading,
-    judge_outgoing_nat,
-    judge_remote_pools,
-    judge_tunnel_sources,
+from collections import defaultdict
+from ipaddress import IPv4Network, collapse_addresses
+
+from meshproof import requirement
+from meshproof.analysis.reachability.matrix import check_source_preserved
+from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.cidr import covers, overlaps
+from meshproof.model.facts import (
+    Addressing,
+    AddressPool,
+    Components,
+    FilterSet,
+    Forwarding,
+    Inventory,
+    MeshConfiguration,
+    ReachabilityMatrix,
 )
+from meshproof.model.facts.findings import gap_findings, node_gap
+from meshproof.model.facts.forwarding import CALICO_BPF_HOSTS
+from meshproof.model.facts.shared_rows import equivalent_nodes, node_tables
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_groups, format_values
+from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+TUNNEL_SOURCE_SETS = {
+    Encapsulation.IPIP: frozenset({"cali40all-hosts-net"}),
+    Encapsulation.VXLAN: frozenset({"cali40all-vxlan-net"}),
+}
+"""Felix's IP sets of allowed tunnel sources."""
 
 
-@pytest.mark.requirement("NET-ROUTE-013")
-def test_remote_cidrs_have_disabled_pools(plan, facts, require):
-    require(judge_remote_pools(plan, facts.addressing))
+@requirement("NET-ROUTE-014", needs=["native-routing"])
+def test_natively_routed_traffic_is_not_masqueraded(inventory: Inventory, reachability: ReachabilityMatrix) -> Verdict:
+    return check_source_preserved(inventory, reachability)
 
 
-@pytest.mark.requirement("NET-ROUTE-014")
-def test_only_local_pools_masquerade(plan, facts, require):
-    require(judge_outgoing_nat(plan, facts.addressing))
+@requirement("NET-ROUTE-013")
+def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) -> Verdict:
+    """Verify that each remote CIDR has a disabled IPPool with matching encapsulation and no SNAT (NET-ROUTE-013)."""
+    violations: list[Finding] = []
+    examined = 0
+    pools: defaultdict[str, list[AddressPool]] = defaultdict(list)
+    for pool in addressing.pools:
+        pools[pool.region].append(pool)
+    for region in plan.regions:
+        local = pools[region.name]
+        if not local:
+            continue
+        remote_cidrs = {
+            cidr: (kind, other)
+            for other in plan.others(region.name)
+            for kind, cidr in (*(("pod", pods) for pods in other.pod_cidrs), ("service", other.service_cidr))
+            if kind == "pod" or plan.services_routed
+        }
+        for cidr, (kind, other) in remote_cidrs.items():
+            examined += 1
+            subject = f"{region.name}: pool for {cidr}, the {kind} CIDR of {other.name}"
+            matching = [pool for pool in local if pool.cidr == cidr]
+            if not matching:
+                violations.append(
+                    Finding(
+                        subject,
+                        "a disabled pool",
+                        "IPPool not found",
+                        "routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated",
+                    )
+                )
+            violations += [
+                Finding(f"{subject} ({pool.name})", expected, observed, cause, layer)
+                for pool in matching
+                for layer, expected, observed, cause in _pool_deviations(pool, _encapsulation(plan, other, addressing))
+            ]
+        violations += [
+            Finding(
+                f"{region.name}: pool {pool.name}, {pool.cidr}",
+                "disabled pools for remote CIDRs only",
+                "not a planned CIDR of a remote cluster",
+                "routes for the CIDR are imported and exported, and traffic to it is exempt from SNAT",
+            )
+            for pool in local
+            if pool.disabled and not pool.load_balancer
+            if pool.cidr not in remote_cidrs and not covers(region.pod_cidrs, pool.cidr)
+        ]
+    return conclude(
+        expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
+        examined=examined,
+        what="IPPools for remote CIDRs",
+        measured=format_groups(((pool.region, pool.cidr) for pool in addressing.pools if pool.disabled), "disabled"),
+        violations=violations,
+        gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
+    )
 
 
-@pytest.mark.needs("tunnel-map")
-@pytest.mark.requirement("NET-ROUTE-014")
-def test_traffic_between_clusters_is_not_masqueraded(plan, facts, require):
-    require(judge_masquerading(plan, facts.components, facts.reachability))
+@requirement("NET-ROUTE-014")
+def test_only_local_pools_masquerade(plan: Plan, addressing: Addressing) -> Verdict:
+    """Verify that only local IP pools have natOutgoing, and that remote pod CIDRs are exempt (NET-ROUTE-014)."""
+    if plan.cni is Cni.NATIVE:
+        return not_applicable("only local pools have natOutgoing", "cni.kind is native: there are no IP pools")
+    if plan.bgp is BgpTopology.NONE:
+        reason = "cni.bgp is none: remote CIDRs need no local IPPool; NET-POD-004 verifies source addresses"
+        return not_applicable("only local pools have natOutgoing", reason)
+    pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
+    pools = [pool for pool in addressing.pools if pool.region in pod_cidrs and not pool.load_balancer]
+    return conclude(
+        expected="only a cluster's own pool has natOutgoing, and remote pod CIDRs are exempt from it",
+        examined=len(pools),
+        what="IP pools",
+        measured=format_values((pool.cidr for pool in pools if pool.nat_outgoing), "natOutgoing on"),
+        violations=[
+            Finding(
+                f"{pool.region}: pool {pool.name}, {pool.cidr}",
+                "natOutgoing: false outside the local pod CIDR",
+                "natOutgoing: true",
+                "traffic from the remote cluster can be masqueraded to a node IP",
+            )
+            for pool in pools
+            if pool.nat_outgoing and not covers(pod_cidrs[pool.region], pool.cidr)
+        ]
+        + _masqueraded_pod_cidrs(plan, addressing),
+        gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
+    )
 
 
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("NET-ROUTE-015")
-def test_tunnels_are_accepted_from_remote_nodes_only(plan, facts, require):
-    require(judge_tunnel_sources(plan, facts.inventory, facts.configuration, facts.forwarding))
+def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
+    """Return findings for remote pod CIDRs that are subject to SNAT. Calico exempts only destinations in an IPPool."""
+    findings = []
+    for region, other in plan.ordered_pairs() if plan.cni is Cni.CALICO_BGP else ():
+        pools = [pool for pool in addressing.pools if pool.region == region.name]
+        exempt = all(covers(collapse_addresses(pool.cidr for pool in pools), cidr) for cidr in other.pod_cidrs)
+        if any(pool.nat_outgoing for pool in pools) and not exempt:
+            subject = f"{region.name} -> {format_list(other.pod_cidrs)}, pods of {other.name}"
+            findings.append(Finding(subject, "no SNAT", "natOutgoing applies: no IPPool covers the destination"))
+    return findings
 
 
-@pytest.mark.needs("native-routing")
-@pytest.mark.requirement("NET-ROUTE-014")
-def test_natively_routed_traffic_is_not_masqueraded(facts, require):
-    require(judge_source_preserved(facts.inventory, facts.reachability))
+@requirement("NET-ROUTE-014", needs=["tunnel-map"])
+def test_traffic_between_clusters_is_not_masqueraded(
+    plan: Plan, components: Components, reachability: ReachabilityMatrix
+) -> Verdict:
+    """Verify that Cilium applies no SNAT to cross-cluster pod traffic (NET-ROUTE-014)."""
+    nodes = {(datapath.region, datapath.node): datapath for datapath in components.datapaths}
+    probed: set[tuple[NodeKey, str]] = set()
+    snat: dict[tuple[NodeKey, tuple[str, str]], None] = {}
+    for source, region, address in reachability.observed_sources:
+        sender = reachability.endpoints[source]
+        key = sender.region, sender.node
+        probed.add((key, region))
+        if address != sender.address:
+            snat[key, (region, str(address))] = None
+    deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
+    gaps = gap_findings([*components.gaps, *reachability.gaps])
+    examined = 0
+    planned = {region.name for region in plan.regions}
+    for key, datapath in sorted(nodes.items()):
+        for other in plan.others(key[0]) if key[0] in planned else ():
+            examined += 1
+            is_exempt = all(covers(datapath.not_masqueraded, cidr) for cidr in other.pod_cidrs)
+            target = f"{format_list(other.pod_cidrs)}, pods of {other.name}"
+            # Tunneled packets bypass masquerading, so they need no configured exemption.
+            if datapath.masquerades and datapath.routing != "tunnel" and not is_exempt:
+                exempt = format_list(datapath.not_masqueraded) or "none"
+                deviations.append(
+                    (key, (target, f"SNAT exemptions: {exempt}", "ipv4-native-routing-cidr is too narrow"))
+                )
+            elif (key, other.name) not in probed and not is_exempt and datapath.masquerades is not False:
+                gaps.append(
+                    Finding(f"{qualify_name(key)} -> {other.name}", "a source address", "no listener reported one")
+                )
+    return conclude(
+        expected="no SNAT applies to cross-cluster pod traffic",
+        examined=examined,
+        what="pairs of a node and a remote pod CIDR",
+        measured=format_values((address for _, _, address in reachability.observed_sources), "listeners saw"),
+        violations=[
+            *(
+                Finding(f"{format_list(sorted(map(qualify_name, affected)))} -> {cidr}", "no SNAT", observed, cause)
+                for affected, details in group_by_location(deviations)
+                for cidr, observed, cause in details
+            ),
+            *(
+                Finding(
+                    f"{format_list(sorted(map(qualify_name, affected)))} -> pods of {region}",
+                    "the pod IP as source address",
+                    f"SNAT to {address}",
+                    "the node masquerades packets before they enter the tunnel",
+                )
+                for affected, details in group_by_location(snat)
+                for region, address in details
+            ),
+        ],
+        gaps=gaps + missing_region_gaps(plan, (region for region, _ in nodes), "its masquerading settings"),
+    )
+
+
+@requirement("NET-ROUTE-015", needs=["bgp"])
+def test_tunnels_are_accepted_from_remote_nodes_only(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
+) -> Verdict:
+    """Verify that Felix accepts tunnel packets from exactly the planned node subnets (NET-ROUTE-015)."""
+    requirement = "tunnel packets are accepted from all remote nodes and from no unplanned source"
+    if plan.encapsulation is Encapsulation.NONE:
+        return not_applicable(requirement, "cni.encapsulation is none")
+    planned = {region.name: region for region in plan.regions}
+    violations: list[Finding] = []
+    observed_regions = set()
+    for identity in configuration.identities:
+        if identity.region not in planned:
+            continue
+        observed_regions.add(identity.region)
+        accepted = identity.accepted_tunnel_sources
+        violations += _source_deviations(f"cluster {identity.region}", accepted, plan, inventory, identity.region)
+    observed_nodes: set[NodeKey] = set()
+    names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
+    by_deviation: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
+    # The BPF route map lists every address of a node.
+    public = {IPv4Network(node.external_ip) for node in inventory.nodes if node.external_ip}
+    remote = {name: [cidr for other in plan.others(name) for cidr in other.node_cidrs] for name in planned}
+
+    def merge(rows: list[FilterSet]) -> dict[str, list[IPv4Network]]:
+        sets: defaultdict[str, list[IPv4Network]] = defaultdict(list)
+        for row in rows:
+            if row.name in (*names, CALICO_BPF_HOSTS):
+                sets[row.name] += (each for each in row.members if row.name != CALICO_BPF_HOSTS or each not in public)
+        return sets
+
+    def can_deviate(row: FilterSet) -> bool:
+        """Members in the local subnets cannot, and differ between nodes, because none lists itself."""
+        if row.name not in (*names, CALICO_BPF_HOSTS) or row.region not in planned:
+            return False
+        local = all(covers(plan.region(row.region).node_cidrs, each) for each in row.members)
+        return not (row.members and local) or overlaps(remote[row.region], *row.members)
+
+    tables = node_tables(forwarding.filter_sets, merge, can_deviate)
+    for nodes in equivalent_nodes((node for node in tables if node[0] in planned), tables):
+        for members in tables[nodes[0]].values():
+            observed_nodes.update(nodes)
+            for finding in _source_deviations("", tuple(members), plan, inventory, nodes[0][0]):
+                by_deviation[finding.expected, finding.observed, finding.cause] += nodes
+    violations += [
+        Finding(f"the packet filter of {format_list(sorted(map(qualify_name, nodes)))}", expected, observed, cause)
+        for (expected, observed, cause), nodes in by_deviation.items()
+    ]
+    return conclude(
+        expected=requirement,
+        examined=len(observed_regions) + len(observed_nodes),
+        what="tunnel source lists (Felix settings and node IP sets)",
+        measured=format_groups(
+            (i.region, cidr) for i in configuration.identities for cidr in i.accepted_tunnel_sources
+        ),
+        violations=violations,
+        gaps=[
+            *gap_findings([*inventory.gaps, *configuration.gaps]),
+            *missing_region_gaps(plan, observed_regions, "its accepted tunnel sources"),
+            *(
+                node_gap(node, f"the IP set {format_list(names)}", forwarding.gaps)
+                for node in planned_nodes(plan, inventory)
+                if (node.region, node.name) not in observed_nodes
+            ),
+        ],
+    )
+
+
+def _pool_deviations(pool: AddressPool, encapsulation: tuple[str, str]) -> list[tuple[Layer, str, str, str]]:
+    """Return (layer, expected, observed, cause) for each incorrect setting of a remote CIDR's pool."""
+    deviations = []
+    if not pool.disabled:
+        cause = "the cluster can allocate addresses that belong to another cluster"
+        deviations.append((Layer.ADDRESSING, "disabled: true", "enabled", cause))
+    if pool.nat_outgoing:
+        cause = "traffic from the CIDR can be masqueraded to a node IP"
+        deviations.append((Layer.POLICY, "natOutgoing: false", "natOutgoing: true", cause))
+    if (pool.encapsulation, pool.encapsulation_mode) != encapsulation:
+        deviations.append(
+            (
+                Layer.ENCAPSULATION,
+                "{} {}, as in the remote cluster".format(*encapsulation),
+                f"{pool.encapsulation} {pool.encapsulation_mode}",
+                "the remote cluster or the underlay drops packets with this encapsulation",
+            )
+        )
+    return deviations
+
+
+def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tuple[str, str]:
+    """Return (encapsulation, mode) of the region's local pool, or the planned values if it was not observed."""
+    for pool in addressing.pools:
+        if pool.region == region.name and pool.cidr in region.pod_cidrs and pool.allocates_to_pods:
+            return pool.encapsulation, pool.encapsulation_mode
+    if plan.encapsulation is Encapsulation.NONE:
+        return "none", "never"
+    return plan.encapsulation.value, "cross-subnet" if plan.cross_subnet else "always"
+
+
+def _source_deviations(
+    subject: str, accepted: tuple[IPv4Network, ...], plan: Plan, inventory: Inventory, region: str
+) -> list[Finding]:
+    others = (other for other in plan.others(region) if not _lists_every_node(accepted, other, inventory))
+    remote_cidrs = {cidr: other.name for other in others for cidr in other.node_cidrs}
+    missing = [
+        Finding(
+            subject,
+            f"tunnel packets allowed from {subnet}, the node subnet of {name}",
+            f"allowed tunnel sources: {format_list(accepted) or 'none'}",
+            f"all tunnel packets from {name} are dropped on ingress",
+        )
+        for subnet, name in remote_cidrs.items()
+        if not any(subnet.subnet_of(source) for source in collapse_addresses(accepted))
+    ]
+    excess = [
+        Finding(
+            subject,
+            "tunnel sources within the planned node subnets",
+            f"unplanned tunnel source {source}",
+            "hosts outside the mesh can inject packets into the pod network",
+        )
+        for source in accepted
+        if not covers(collapse_addresses(plan.node_cidrs), source)
+    ]
+    return missing + excess
+
+
+def _lists_every_node(accepted: tuple[IPv4Network, ...], region: RegionPlan, inventory: Inventory) -> bool:
+    """Return whether a /32 per node replaces the region's subnets. That cannot work with autoscaling."""
+    listed = {source.network_address for source in accepted if source.num_addresses == 1}
+    if region.max_node_count or not any(covers(region.node_cidrs, address) for address in listed):
+        return False
+    return all(node.internal_ip in listed for node in inventory.nodes if node.region == region.name)
+
+
+def _pool_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:
+    return missing_region_gaps(plan, (pool.region for pool in addressing.pools), "its pools")

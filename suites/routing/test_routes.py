@@ -1,43 +1,920 @@
-"""Check each node's routes to remote pod and service CIDRs."""
+"""Verify the cross-cluster routes in each node's RIB and FIB: prefixes, next hops, devices and AS paths (NET-ROUTE)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.routing.routes import (
-    judge_next_hops,
-    judge_no_local_service_routes,
-    judge_remote_routes,
-    judge_service_routes,
-    judge_tunnel_devices,
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from ipaddress import IPv4Address, IPv4Network
+from itertools import product
+
+from meshproof import requirement
+from meshproof.analysis.routing.expected import (
+    RemoteBlock,
+    address_hosts,
+    is_reflector,
+    planned_nodes,
+    prefix_table,
+    remote_blocks,
+    remote_filter,
 )
-from meshproof.analysis.underlay.vpc import judge_pod_cidr_routes
+from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
+from meshproof.model.facts import (
+    Addressing,
+    AddressPool,
+    FibRoute,
+    Forwarding,
+    Inventory,
+    MeshConfiguration,
+    Node,
+    RibRoute,
+    Routing,
+)
+from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
+from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables, reporting_nodes
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
+"""The kernel route protocols of BGP daemons. 12 is RTPROT_BIRD."""
+
+FELIX_PROTOCOL = "80"
+"""The default kernel route protocol of the routes that Felix programs to other nodes."""
+
+KERNEL_PROTOCOL = "kernel"
+"""The name prefix of BIRD's kernel protocol instances."""
+
+DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
 
-@pytest.mark.requirement("NET-ROUTE-008")
-def test_nodes_have_routes_to_all_remote_blocks(plan, facts, require):
-    require(judge_remote_routes(plan, facts.inventory, facts.addressing, facts.forwarding, facts.routing))
+@requirement("NET-ROUTE-008")
+def test_nodes_have_routes_to_all_remote_blocks(
+    plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
+) -> Verdict:
+    """Verify that every node has a unicast route for all addresses of every remote IPAM block (NET-ROUTE-008)."""
+    if plan.vpc_routes_pods:
+        return check_node_routes(plan, inventory, forwarding)
+    fib = _Fib(plan, inventory, addressing, forwarding, routing)
+    deviations: list[_Deviation] = []
+    prefixes = set()
+    for nodes, block, covering, more_specific in fib.block_routes():
+        if covering is None:
+            deviations += product(nodes, [(block, "no route")])
+            continue
+        prefixes.add(covering.prefix)
+        discarding = [route for route in (covering, *more_specific) if route.kind != "unicast"]
+        if discarding:
+            deviations += product(nodes, [(block, _describe_kind(discarding[0]))])
+    return conclude(
+        expected="every node has a route to every remote IPAM block",
+        examined=fib.pairs,
+        what="routes from a node to a remote block",
+        measured=format_values(prefixes),
+        violations=fib.findings(deviations, "a unicast route", fib.missing_route_cause, fib.missing_route_layer),
+        gaps=fib.gaps,
+    )
 
 
-@pytest.mark.requirement("NET-ROUTE-009")
-def test_next_hop_is_block_owner(plan, facts, require):
-    require(judge_next_hops(plan, facts.inventory, facts.addressing, facts.forwarding, facts.routing))
+@requirement("NET-ROUTE-009")
+def test_next_hop_is_block_owner(
+    plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
+) -> Verdict:
+    """Verify that remote pod routes point to the node that owns the block or hosts the address (NET-ROUTE-009)."""
+    if plan.vpc_routes_pods:
+        return not_applicable("nodes route remote blocks to their owners", "with native routing, the VPC routes them")
+    if plan.cni is Cni.CALICO_BGP and plan.encrypted:
+        return not_applicable("nodes route remote blocks to their owners", "WireGuard routes have no next hop")
+    fib = _Fib(plan, inventory, addressing, forwarding, routing)
+    deviations: list[_Deviation] = []
+    unknown: list[tuple[NodeKey, RemoteBlock]] = []
+    next_hops: set[tuple[IPv4Network, IPv4Address | None]] = set()
+    examined = 0
+    for nodes, block, route in fib.forwarding_routes():
+        examined += len(nodes)
+        endpoints = fib.next_hops(nodes[0], route)
+        next_hops.update((route.prefix, address) for address in endpoints)
+        # Calico IPAM can borrow an address from another node's block.
+        allowed = fib.address_hosts.get(route.prefix) or block.endpoints
+        unexpected = [address for address in endpoints if address is not None and address not in allowed]
+        if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
+            covers_block = route.prefix.prefixlen <= block.cidr.prefixlen
+            qualifier = "" if covers_block else f"more specific route {route.prefix} has "
+            problem = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
+            deviations += product(nodes, [(block, problem)])
+        elif not block.endpoints or (None in endpoints and route.prefix.prefixlen <= block.cidr.prefixlen):
+            unknown += product(nodes, [block])
+    unrouted = [
+        (node, (address, f"no /32 route for the borrowed address, so the next hop is {format_list(hops)}"))
+        for nodes, address, hops in fib.unrouted_addresses()
+        for node in nodes
+    ]
+    stale = [
+        (node, (block, f"next hop {format_list(map(fib.describe_host, hops))}"))
+        for nodes, block, hops in fib.stale_routes()
+        for node in nodes
+    ]
+    return conclude(
+        expected="the next hop of every remote block is the node that owns it",
+        examined=examined,
+        what="routes to remote blocks",
+        measured=format_groups(next_hops, "via"),
+        violations=[
+            *fib.findings(deviations, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer),
+            *fib.findings(
+                unrouted,
+                "a route to the node that hosts the address",
+                lambda *_: "the address is outside its node's blocks, and its /32 is not advertised or is filtered",
+            ),
+            *fib.findings(
+                stale, "no route to an unallocated block", lambda *_: "the route is stale", fib.next_hop_layer
+            ),
+        ],
+        gaps=[
+            *fib.gaps,
+            *(
+                Finding(
+                    f"{describe_nodes(nodes, inventory)} -> {fib.describe_blocks(blocks)}",
+                    "the next hop to be observed",
+                    "the tunnel endpoint, the BGP next hop or the owner of the block is unknown",
+                )
+                for nodes, blocks in group_by_location(unknown)
+            ),
+        ],
+        reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
+    )
 
 
-@pytest.mark.requirement("NET-ROUTE-010")
-def test_remote_routes_use_the_tunnel(plan, facts, require):
-    require(judge_tunnel_devices(plan, facts.inventory, facts.addressing, facts.forwarding))
+@requirement("NET-ROUTE-010")
+def test_remote_routes_use_the_tunnel(
+    plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding
+) -> Verdict:
+    """Verify that routes to remote IPAM blocks use a tunnel device of the planned type (NET-ROUTE-010)."""
+    expected = f"routes to remote blocks use a device of type {plan.encapsulation.value}"
+    if plan.encapsulation is Encapsulation.NONE:
+        return not_applicable(expected, "cni.encapsulation is none")
+    fib = _Fib(plan, inventory, addressing, forwarding, Routing((), ()))
+    deviations: list[_Deviation] = []
+    unknown: dict[tuple[str, str, str], None] = {}
+    devices: Counter[str] = Counter()
+    examined = 0
+    mismatches: dict[tuple[NodeKey, str], list[tuple[NodeKey, str | None]]] = {}
+    for nodes, block, route in fib.forwarding_routes():
+        examined += len(nodes)
+        for _, device in route.gateways:
+            devices[device] += len(nodes)
+            if (nodes[0], device) not in mismatches:
+                found = ((node, fib.device_kinds.get((*node, device))) for node in nodes)
+                mismatches[nodes[0], device] = [(node, kind) for node, kind in found if kind not in fib.tunnel_kinds]
+            for node, kind in mismatches[nodes[0], device]:
+                if kind is None:
+                    unknown[(*node, device)] = None
+                else:
+                    deviations.append((node, (block, f"output device {device} ({kind or 'not a tunnel'})")))
+    return conclude(
+        expected=expected,
+        examined=examined,
+        what="routes to remote blocks",
+        measured=format_counts(devices.elements(), "via"),
+        violations=fib.findings(
+            deviations,
+            f"an output device of type {plan.encapsulation.value}",
+            lambda *_: "the source cluster is not configured to use this encapsulation for the block",
+        ),
+        gaps=[
+            *fib.gaps,
+            *(
+                Finding(f"device {device} of {qualify_name((region, node))}", "a known type", "not in the device list")
+                for region, node, device in unknown
+            ),
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-ROUTE-011")
-def test_nodes_have_routes_to_remote_services(plan, facts, require):
-    require(judge_service_routes(plan, facts.inventory, facts.configuration, facts.forwarding, facts.routing))
+@requirement("NET-ROUTE-011")
+def test_nodes_have_routes_to_remote_services(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding, routing: Routing
+) -> Verdict:
+    """Verify that nodes have routes to remote service CIDRs if and only if services are routed (NET-ROUTE-011)."""
+    if not plan.services_routed:
+        return _judge_no_service_routes(plan, inventory, configuration, forwarding)
+    if plan.vpc_routes_pods:
+        return check_node_routes(plan, inventory, forwarding, services=True)
+    expected = "every cluster advertises its service CIDR, and every remote node has a route to it"
+    advertised = {identity.region: identity.advertised_service_cidrs for identity in configuration.identities}
+    violations = [
+        Finding(
+            f"cluster {region.name}",
+            f"to advertise {region.service_cidr}",
+            f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
+            layer=Layer.RIB,
+        )
+        for region in plan.regions
+        if region.name in advertised and region.service_cidr not in advertised[region.name]
+    ]
+    fib = _Fib(plan, inventory, Addressing((), ()), forwarding, routing)
+    deviations: list[tuple[NodeKey, tuple[str, str]]] = []
+    gaps = gap_findings([*inventory.gaps, *configuration.gaps])
+    # Calico advertises the ClusterIP of a Service with a local traffic policy as a /32.
+    routes = [
+        (node, other, route)
+        for route, nodes in distinct_rows(forwarding.routes)
+        for other in plan.others(route.region)
+        if route.prefix != other.service_cidr and route.prefix.subnet_of(other.service_cidr)
+        for node in nodes
+    ]
+    examined = 0
+    for node in inventory.nodes:
+        key = (node.region, node.name)
+        if key not in fib.tables:
+            gaps.append(node_gap(node, "routes", forwarding.gaps))
+            continue
+        for other in plan.others(node.region):
+            examined += 1
+            if route := _lowest_metric(fib.tables[key].longest(other.service_cidr)):
+                routes.append((key, other, route))
+            else:
+                deviations.append((key, (other.name, "no route")))
+    unknown = []
+    for key, other, route in routes:
+        if problem := fib.service_route_problem(key, route, other):
+            scope = f" for {route.prefix}" if route.prefix.prefixlen > other.service_cidr.prefixlen else ""
+            deviations.append((key, (other.name, problem + scope)))
+        elif None in fib.next_hops(key, route):
+            unknown.append((key, route.prefix))
+    gaps += (
+        Finding(describe_nodes(nodes, inventory), f"the next hop of {format_list(prefixes)} to be observed", "unknown")
+        for nodes, prefixes in group_by_location(unknown)
+    )
+    for nodes, details in group_by_location(deviations):
+        for region_name, problem in details:
+            planned = plan.region(region_name)
+            violations.append(
+                Finding(
+                    f"{describe_nodes(nodes, inventory)} -> {planned.service_cidr}, service CIDR of {region_name}",
+                    f"a route to a node of {region_name}",
+                    problem,
+                    layer=Layer.RIB if planned.service_cidr not in advertised.get(region_name, ()) else None,
+                )
+            )
+    return conclude(
+        expected=expected,
+        examined=examined,
+        what="routes to remote service CIDRs",
+        measured=format_groups(((name, cidr) for name, cidrs in advertised.items() for cidr in cidrs), "advertises"),
+        violations=violations,
+        gaps=gaps,
+        reference_gaps=gap_findings(inventory.gaps),
+    )
 
 
-@pytest.mark.requirement("NET-ROUTE-012")
-def test_local_service_cidr_has_no_bgp_route(plan, facts, require):
-    require(judge_no_local_service_routes(plan, facts.inventory, facts.forwarding))
+def _judge_no_service_routes(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
+) -> Verdict:
+    """Reject routes inside a remote service CIDR, and less specific routes that cover it and use a tunnel."""
+    cidrs: defaultdict[IPv4Network, list[str]] = defaultdict(list)
+    for region in plan.regions:
+        cidrs[region.service_cidr].append(region.name)
+    planned = {region.name for region in plan.regions}
+    observed: set[NodeKey] = set()
+    nodes = [node for node in inventory.nodes if node.region in planned]
+    deviations: list[tuple[NodeKey, tuple[str, str]]] = []
+    for route, holders in distinct_rows(forwarding.routes):
+        if route.protocol != FROM_CILIUM_MAPS:
+            observed.update(holders)
+        if route.kind != "unicast" or route.region not in planned or route.prefix == DEFAULT_ROUTE:
+            continue
+        for cidr, owners in cidrs.items():
+            inside = route.prefix.subnet_of(cidr)
+            covers = cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints)
+            if (inside or covers) and owners != [route.region]:
+                hops = format_list(hop for hop in _endpoints(route) if hop is not None)
+                description = (
+                    f"a route via {hops}" if hops else f"a route on {format_list(name for _, name in route.gateways)}"
+                )
+                target = f"{route.prefix}, in the service CIDR of {format_list(owners)}"
+                deviations += product(holders, [(target, description)])
+    return conclude(
+        expected="no cluster advertises its service CIDR, and no node has a route to a remote service CIDR",
+        examined=sum((node.region, node.name) in observed for node in nodes),
+        what="node routing tables",
+        measured=format_values(cidrs, f"{len(forwarding.routes)} routes compared with"),
+        violations=[
+            *(
+                Finding(
+                    f"cluster {identity.region}",
+                    "to advertise no service CIDR",
+                    f"advertises {format_list(identity.advertised_service_cidrs)}",
+                )
+                for identity in configuration.identities
+                if identity.region in planned and identity.advertised_service_cidrs
+            ),
+            *(
+                Finding(
+                    f"{describe_nodes(affected, inventory)} -> {target}",
+                    "no route: each node translates ClusterIPs locally",
+                    description,
+                    "the route can divert traffic for a local Service to another cluster",
+                )
+                for affected, details in group_by_location(deviations)
+                for target, description in details
+            ),
+        ],
+        gaps=[
+            *gap_findings([*inventory.gaps, *configuration.gaps]),
+            *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in observed),
+        ],
+    )
 
 
-@pytest.mark.needs("native-routing", "cloud-network")
-@pytest.mark.requirement("NET-ROUTE-009")
-def test_vpc_routes_pod_cidrs_to_nodes(plan, facts, require):
-    require(judge_pod_cidr_routes(plan, facts.inventory, facts.addressing, facts.networks))
+@requirement("NET-ROUTE-012")
+def test_local_service_cidr_has_no_bgp_route(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
+    """Verify that no node installs a BGP route to its own cluster's service CIDR (NET-ROUTE-012)."""
+    cidrs = {region.name: region.service_cidr for region in plan.regions}
+    observed = reporting_nodes(forwarding.routes)
+    deviations = [
+        (node, (str(route.prefix), route.kind))
+        for route, holders in distinct_rows(forwarding.routes)
+        if route.protocol in BGP_PROTOCOLS
+        and route.region in cidrs
+        and route.prefix != DEFAULT_ROUTE
+        and route.prefix.overlaps(cidrs[route.region])
+        for node in holders
+    ]
+    nodes = [node for node in inventory.nodes if node.region in cidrs]
+    return conclude(
+        expected="no node has a route from BGP to the service CIDR of its own cluster",
+        examined=sum((node.region, node.name) in observed for node in nodes),
+        what="node routing tables",
+        measured=format_values(cidrs.values(), f"{len(forwarding.routes)} routes compared with"),
+        violations=[
+            Finding(
+                f"{describe_nodes(affected, inventory)} -> {prefix}",
+                "no route from BGP",
+                f"{kind} route installed by the BGP daemon",
+                "BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
+            )
+            for affected, details in group_by_location(deviations)
+            for prefix, kind in details
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in observed),
+        ],
+    )
+
+
+@requirement("NET-ROUTE-016")
+def test_only_planned_prefixes_are_exchanged(
+    plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing
+) -> Verdict:
+    """Verify that BGP carries only planned pod and service prefixes, each from its own AS (NET-ROUTE-016)."""
+    prefixes = _PlannedPrefixes(plan, inventory, addressing)
+    as_numbers = {region.name: region.as_number for region in plan.regions}
+    names = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.registered_nodes}
+    redistributed = _kernel_imports(routing)
+    deviations: list[tuple[NodeKey, tuple[IPv4Network, str, str]]] = []
+    sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
+    rib = distinct_rows(routing.routes)
+    learned = [(route, nodes) for route, nodes in rib if route.from_bgp and route.region in as_numbers]
+    for route, holders in learned:
+        origin = route.as_path[-1] if route.as_path else as_numbers[route.region]
+        reason = prefixes.validate(route, origin)
+        if reason:
+            deviations += product(holders, [(route.prefix, f"from AS {origin}", reason)])
+            if route.learned_from:
+                sources[route.prefix].add(route.learned_from)
+    return conclude(
+        expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
+        examined=sum(len(holders) for _, holders in learned),
+        what="routes learned by BGP",
+        measured=format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
+        violations=[
+            Finding(
+                f"{prefix} on {describe_nodes(nodes, inventory)}",
+                "not advertised",
+                f"{reason}; {origin}, learned from "
+                + (
+                    format_list(names.get(source, str(source)) for source in sorted(sources[prefix]))
+                    or "an unknown peer"
+                ),
+                _redistribution_cause(redistributed[prefix])
+                if prefix in redistributed
+                else "an export filter is missing, or a node advertises a prefix that it does not own",
+                Layer.FIB if prefix in redistributed else None,
+            )
+            for nodes, details in group_by_location(deviations)
+            for prefix, origin, reason in sorted(details)
+        ],
+        gaps=_rib_gaps(inventory, routing),
+        reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
+    )
+
+
+@requirement("NET-ROUTE-018")
+def test_best_paths_are_direct(plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing) -> Verdict:
+    """Verify that best paths between directly peered clusters have no transit AS (NET-ROUTE-018)."""
+    regions = {node.internal_ip: node.region for node in inventory.registered_nodes if node.internal_ip is not None}
+    direct = {
+        (session.region, regions[session.peer_address])
+        for session in routing.sessions
+        if session.established and session.peer_address in regions
+    }
+    direct |= {(b, a) for a, b in direct}
+    owners = PrefixTable(
+        (block.cidr, block.region) for blocks in remote_blocks(plan, inventory, addressing).values() for block in blocks
+    )
+    asns = {region.name: region.as_number for region in plan.regions}
+    services = {region.service_cidr: region.name for region in plan.regions}
+    redistributed = _kernel_imports(routing)
+    deviations: list[tuple[NodeKey, tuple[str, tuple[int, ...], IPv4Network]]] = []
+    as_paths: Counter[tuple[int, ...]] = Counter()
+    for route, holders in distinct_rows(routing.routes):
+        if not (route.best and route.from_bgp):
+            continue
+        owner = next(iter(owners.exact(route.prefix)), services.get(route.prefix))
+        if owner is None or owner == route.region or (route.region, owner) not in direct:
+            continue
+        as_paths[route.as_path] += len(holders)
+        if len(route.as_path) != int(asns.get(route.region) != asns[owner]):
+            deviations += product(holders, [(owner, route.as_path, route.prefix)])
+    violations = []
+    for nodes, details in group_by_location(deviations):
+        by_path: defaultdict[tuple[str, tuple[int, ...]], list[IPv4Network]] = defaultdict(list)
+        for owner, path, prefix in details:
+            by_path[owner, path].append(prefix)
+        violations += [
+            Finding(
+                f"{describe_nodes(nodes, inventory)} -> {format_list(sorted(prefixes))}, {owner}",
+                "an AS path of length 1, or an empty one within an AS",
+                f"AS path {' '.join(map(str, path)) or 'empty'}",
+                "the direct session is Established, but its route is filtered or less preferred than the transit path",
+                Layer.FIB if redistributed.keys() >= set(prefixes) else None,
+            )
+            for (owner, path), prefixes in by_path.items()
+        ]
+    return conclude(
+        expected="the best path to every remote prefix has no transit AS",
+        examined=as_paths.total(),
+        what="best paths to remote prefixes",
+        measured=format_values((f"[{' '.join(map(str, path))}]" for path in as_paths), "AS paths"),
+        violations=violations,
+        gaps=[*gap_findings([*inventory.gaps, *addressing.gaps]), *_rib_gaps(inventory, routing)],
+    )
+
+
+_Deviation = tuple[NodeKey, tuple[RemoteBlock, str]]
+"""(node, (remote block, description of the deviation))."""
+
+_Explain = Callable[[frozenset[NodeKey], Sequence[RemoteBlock], str], str | None]
+
+_Locate = Callable[[NodeKey, RemoteBlock], Layer | None]
+"""Returns the layer in which a node's incorrect route to a block originates; None if unknown."""
+
+
+@dataclass(frozen=True)
+class _NodeRoutes:
+    """A FIB, its more specific routes by remote block, and its routes in remote pod CIDRs that match no block."""
+
+    table: PrefixTable[FibRoute]
+    more_specific: dict[IPv4Network, list[FibRoute]] = field(default_factory=dict)
+    unmatched: list[FibRoute] = field(default_factory=list)
+
+
+@dataclass
+class _Fib:
+    """Compares each node's FIB with the remote IPAM blocks and, where available, with its RIB.
+
+    Nodes that share their routes to other regions are compared once, as a group.
+    """
+
+    plan: Plan
+    inventory: Inventory
+    addressing: Addressing
+    forwarding: Forwarding
+    routing: Routing
+    pairs: int = field(default=0, init=False)
+    """The number of (node, remote block) pairs that `block_routes` has yielded."""
+
+    @cached_property
+    def hosts(self) -> dict[IPv4Address, Node]:
+        """Nodes by InternalIP."""
+        return {node.internal_ip: node for node in self.inventory.registered_nodes if node.internal_ip is not None}
+
+    @cached_property
+    def blocks(self) -> dict[str, list[RemoteBlock]]:
+        """Remote blocks by local region."""
+        return remote_blocks(self.plan, self.inventory, self.addressing)
+
+    @cached_property
+    def address_hosts(self) -> dict[IPv4Network, set[IPv4Address]]:
+        """The InternalIP of the node that hosts each pod or tunnel address, by its /32."""
+        return address_hosts(self.plan, self.inventory)
+
+    @cached_property
+    def device_kinds(self) -> dict[tuple[str, str, str], str]:
+        """Device types by (region, node, device name)."""
+        return {(link.region, link.node, link.name): link.kind for link in self.forwarding.links}
+
+    @property
+    def tunnel_kinds(self) -> tuple[str, str]:
+        """The types of the devices through which packets may leave for another cluster."""
+        return self.plan.encapsulation.value, self.plan.encryption.value
+
+    def service_route_problem(self, node: NodeKey, route: FibRoute, remote: RegionPlan) -> str | None:
+        """Describe why a route to service addresses of `remote` does not deliver there; None if no hop is wrong."""
+        if route.kind != "unicast":
+            return _describe_kind(route)
+        hops = filter(None, self.next_hops(node, route))
+        if foreign := [hop for hop in hops if hop not in self.hosts or self.hosts[hop].region != remote.name]:
+            return f"next hop {format_list(foreign)}, outside {remote.name}"
+        kinds = {device: self.device_kinds.get((*node, device)) for _, device in route.gateways}
+        bypassing = [device for device, kind in kinds.items() if kind is not None and kind not in self.tunnel_kinds]
+        if bypassing and self.plan.encapsulation is not Encapsulation.NONE:
+            return f"output device {format_list(bypassing)} (not the {self.plan.encapsulation.value} tunnel)"
+        return None
+
+    def next_hops(self, node: NodeKey, route: FibRoute) -> Sequence[IPv4Address | None]:
+        """Return a route's underlay next hops, with None for each unresolved one.
+
+        Without encapsulation BIRD resolves a next hop in another subnet recursively (RFC 4271, 5.1.3), so the kernel
+        shows only the subnet's router. The BGP next hop then names the node.
+        """
+        hops = _endpoints(route)
+        if self.plan.encapsulation is not Encapsulation.NONE or route.tunnel_endpoints:
+            return hops
+        learned = self._learned.get(node, {}).get(route.prefix)
+        if learned is None:
+            return [hop if hop in self.hosts else None for hop in hops]
+        return [learned.next_hop if hop not in self.hosts and learned.gateway in (hop, None) else hop for hop in hops]
+
+    @cached_property
+    def _learned(self) -> dict[NodeKey, dict[IPv4Network, RibRoute]]:
+        """The best BGP route of each node to each remote prefix."""
+        return node_tables(
+            self.routing.routes,
+            lambda routes: {route.prefix: route for route in routes if route.best and route.from_bgp},
+            remote_filter(self.plan),
+        )
+
+    @cached_property
+    def _routes(self) -> dict[NodeKey, _NodeRoutes]:
+        return node_tables(self.forwarding.routes, self._index, remote_filter(self.plan))
+
+    @cached_property
+    def tables(self) -> dict[NodeKey, PrefixTable[FibRoute]]:
+        """Each observed node's FIB, for looking up remote prefixes."""
+        return {node: routes.table for node, routes in self._routes.items()}
+
+    def _groups(self, nodes: Iterable[NodeKey]) -> list[list[NodeKey]]:
+        rib = self._learned if self.plan.encapsulation is Encapsulation.NONE else {}
+        return equivalent_nodes(nodes, self._routes, rib)
+
+    @cached_property
+    def _remote(self) -> dict[str, tuple[PrefixTable[int], PrefixTable[RemoteBlock]]]:
+        """By local region, the remote pod CIDRs with their shortest block prefix length, and the remote blocks."""
+        return {
+            region: (
+                PrefixTable(
+                    (cidr, min(other.block_sizes)) for other in self.plan.others(region) for cidr in other.pod_cidrs
+                ),
+                PrefixTable((block.cidr, block) for block in blocks),
+            )
+            for region, blocks in self.blocks.items()
+        }
+
+    def _index(self, routes: Sequence[FibRoute]) -> _NodeRoutes:
+        indexed = _NodeRoutes(prefix_table(routes))
+        for route in routes:
+            if route.region not in self._remote:
+                continue
+            cidrs, blocks = self._remote[route.region]
+            if route.prefix.prefixlen < min((*cidrs.longest(route.prefix), 33)):
+                continue
+            covering = blocks.longest(route.prefix)
+            if not covering:
+                indexed.unmatched.append(route)
+            elif covering[0].cidr != route.prefix:
+                indexed.more_specific.setdefault(covering[0].cidr, []).append(route)
+        return indexed
+
+    def block_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, FibRoute | None, Sequence[FibRoute]]]:
+        """Yield (nodes, remote block, longest covering route or None, more specific routes)."""
+        self.pairs = 0
+        for nodes in self._groups((node.region, node.name) for node in planned_nodes(self.plan, self.inventory)):
+            routes = self._routes[nodes[0]]
+            for block in self.blocks[nodes[0][0]]:
+                self.pairs += len(nodes)
+                covering = _lowest_metric(routes.table.longest(block.cidr))
+                yield nodes, block, covering, routes.more_specific.get(block.cidr, ())
+
+    def forwarding_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, FibRoute]]:
+        """Yield the unicast routes to all or part of each remote block."""
+        for nodes, block, covering, more_specific in self.block_routes():
+            for route in (covering, *more_specific):
+                if route is not None and route.kind == "unicast":
+                    yield nodes, block, route
+
+    def unrouted_addresses(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, list[str]]]:
+        """Yield (nodes, address as a block, next hops) for borrowed addresses that follow another node's route."""
+        leaving = {pod.ip for pod in self.inventory.pods if pod.terminating}  # the address may already be released
+        borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
+        for region, (_, blocks) in self._remote.items():
+            for address, hosts in self.address_hosts.items():
+                lenders = [block for block in blocks.longest(address) if hosts.isdisjoint(block.endpoints)]
+                if lenders and address.network_address not in leaving:
+                    names = tuple(sorted(self.hosts[host].name for host in hosts))
+                    borrowed[region].append(RemoteBlock(lenders[0].region, address, names, frozenset(hosts)))
+        for nodes in self._groups(self._routes):
+            for each in borrowed[nodes[0][0]]:
+                route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
+                if route is not None and route.prefix != each.cidr:
+                    hops = [hop for hop in self.next_hops(nodes[0], route) if hop and hop not in each.endpoints]
+                    if hops:
+                        yield nodes, each, [self.describe_host(hop) for hop in hops]
+
+    def stale_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, list[IPv4Address]]]:
+        """Yield (nodes, placeholder block, next hops) for unicast routes to unallocated parts of remote pod CIDRs."""
+        unowned = {block.cidr for block in self.addressing.blocks if block.node is None}
+        for nodes in self._groups(self._routes):
+            for route in self._routes[nodes[0]].unmatched:
+                if route.kind != "unicast" or route.prefix in unowned:
+                    continue
+                region = next(other.name for other in self.plan.regions if covers(other.pod_cidrs, route.prefix))
+                hops = [hop for hop in self.next_hops(nodes[0], route) if hop is not None]
+                if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
+                    continue  # a pod keeps its address when the block loses its affinity
+                yield nodes, RemoteBlock(region, route.prefix, ("no node",), frozenset()), hops
+
+    @property
+    def gaps(self) -> list[Finding]:
+        """Gap findings for unobserved FIBs and IPAM blocks."""
+        return [
+            *gap_findings([*self.inventory.gaps, *self.addressing.gaps]),
+            *missing_region_gaps(self.plan, (block.region for block in self.addressing.blocks), "its blocks"),
+            *(
+                node_gap(node, "routes", self.forwarding.gaps)
+                for node in self.inventory.nodes
+                if (node.region, node.name) not in self.tables
+            ),
+        ]
+
+    def missing_route_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
+        """Return the RIB layer if the node's RIB also lacks the block."""
+        prefixes = self._rib.get(node)
+        return Layer.RIB if prefixes is not None and block.cidr not in prefixes else None
+
+    def next_hop_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
+        """Return the FIB layer for a redistributed kernel route, and the RIB layer for another BGP route."""
+        if block.cidr in self._kernel_imports:
+            return Layer.FIB
+        routes = self.tables[node].longest(block.cidr)
+        return Layer.RIB if routes and all(route.protocol in BGP_PROTOCOLS for route in routes) else None
+
+    @cached_property
+    def _rib(self) -> dict[NodeKey, set[IPv4Network]]:
+        return node_tables(self.routing.routes, lambda rib: {route.prefix for route in rib}, remote_filter(self.plan))
+
+    @cached_property
+    def _kernel_imports(self) -> dict[IPv4Network, list[NodeKey]]:
+        return _kernel_imports(self.routing)
+
+    def findings(
+        self,
+        deviations: Iterable[_Deviation],
+        expected: str,
+        explain: _Explain,
+        locate: _Locate = lambda *_: None,
+    ) -> list[Finding]:
+        """Merge identical deviations across nodes and blocks into one finding each."""
+        findings = []
+        for nodes, details in group_by_location(deviations):
+            groups: defaultdict[tuple[str, str], list[RemoteBlock]] = defaultdict(list)
+            for block, problem in details:
+                groups[block.region, problem].append(block)
+            for (_, problem), blocks in groups.items():
+                alike = equivalent_nodes(nodes, self._routes, self._rib)
+                layers = {locate(group[0], block) for group in alike for block in blocks}
+                findings.append(
+                    Finding(
+                        f"{describe_nodes(nodes, self.inventory)} -> {self.describe_blocks(blocks)}",
+                        expected,
+                        problem,
+                        explain(nodes, blocks, problem),
+                        layers.pop() if len(layers) == 1 else None,
+                    )
+                )
+        return findings
+
+    def describe_blocks(self, blocks: Sequence[RemoteBlock]) -> str:
+        """Describe blocks of one cluster as "all N blocks of REGION", or individually with their owners."""
+        region = blocks[0].region
+        all_cidrs = {
+            block.cidr for block in self.addressing.blocks if block.region == region and block.node is not None
+        }
+        if len(blocks) > 1 and {block.cidr for block in blocks} >= all_cidrs:
+            return f"all {len(blocks)} blocks of {region} ({format_list(sorted(block.cidr for block in blocks))})"
+        return format_list(f"{block.cidr} ({format_list(block.owners)})" for block in blocks)
+
+    def describe_host(self, address: IPv4Address) -> str:
+        """Format an underlay address with its node name."""
+        node = self.hosts.get(address)
+        return f"{qualify_name((node.region, node.name))} ({address})" if node else f"{address} (not a node)"
+
+    def missing_route_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
+        """Return the likely cause of missing routes. The advertiser is suspected only if no affected RIB has them."""
+        if problem != "no route":
+            return "the routing agent cannot resolve the route's next hop" if "unreachable" in problem else None
+        ribs = [(group[0][0], self._learned[group[0]]) for group in equivalent_nodes(nodes, self._learned)]
+        learned = {(region, block.cidr) for region, rib in ribs for block in blocks if block.cidr in rib}
+        uninstalled = {
+            pool.encapsulation
+            for pool in self._pools_without_bgp_routes
+            if any(region == pool.region and cidr.subnet_of(pool.cidr) for region, cidr in learned)
+        }
+        if Encapsulation.VXLAN.value in uninstalled:
+            return (
+                "BIRD has learned the routes and does not install them: Calico leaves IPPools with vxlanMode to Felix, "
+                "which programs routes of its own cluster only. A BGP mesh needs ipipMode or no encapsulation"
+            )
+        # Where Felix programs the routes, BIRD also stops exporting them to its iBGP peers.
+        for regions in ({region for region, _ in nodes}, {blocks[0].region}):
+            if uninstalled or regions <= self._routed_by_felix:
+                return (
+                    f"BIRD does not program cluster routes in {format_list(sorted(regions))}, and Felix programs those "
+                    "of its own cluster only. Set programClusterRoutes to Enabled in the BGPConfiguration and to "
+                    "Disabled in the FelixConfiguration: from Calico 3.33, the defaults leave IP-in-IP pools to Felix"
+                )
+        if not learned:
+            return _not_learned_cause(nodes, blocks)
+        return "the routes are in BIRD's RIB but not in the FIB: check BIRD's kernel protocol and its export filter"
+
+    def _pools_routed_by(self, protocols: Container[str]) -> set[AddressPool]:
+        """Return the pools into which some node of their cluster has a route via a gateway from one of `protocols`."""
+        return {
+            pool
+            for route, _ in distinct_rows(self.forwarding.routes)
+            if route.protocol in protocols and any(gateway for gateway, _ in route.gateways)
+            for pool in self.addressing.pools
+            if pool.region == route.region and route.prefix.subnet_of(pool.cidr)
+        }
+
+    @cached_property
+    def _pools_without_bgp_routes(self) -> set[AddressPool]:
+        return set(self.addressing.pools) - self._pools_routed_by(BGP_PROTOCOLS)
+
+    @cached_property
+    def _routed_by_felix(self) -> set[str]:
+        """The regions of a BGP mesh in which Felix programs the routes of a pool without VXLAN."""
+        pools = () if self.plan.bgp is BgpTopology.NONE else self._pools_routed_by({FELIX_PROTOCOL})
+        return {pool.region for pool in pools if pool.encapsulation != Encapsulation.VXLAN.value}
+
+    def next_hop_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
+        """Return the likely cause of an incorrect next hop."""
+        if problem.startswith("more specific route"):
+            return "longest prefix match overrides the route to the block"
+        region = self.plan.region(blocks[0].region)
+        for address, host in self.hosts.items():
+            if f"({address})" in problem and is_reflector(self.plan.region(host.region), host):
+                return f"a reflector set next-hop-self: keepOriginalNextHop is off on a peering with {region.name}"
+        return "a static, third-party or stale route takes precedence" if len(nodes) == 1 else None
+
+
+class _PlannedPrefixes:
+    """Validates BGP prefixes and their origin AS against the plan and the IPAM state."""
+
+    def __init__(self, plan: Plan, inventory: Inventory, addressing: Addressing) -> None:
+        self._plan = plan
+        self._as_numbers = {region.name: region.as_number for region in plan.regions}
+        self._owned = PrefixTable((block.cidr, block) for block in addressing.blocks if block.node is not None)
+        self._nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
+        self._address_hosts = address_hosts(plan, inventory)
+
+    def validate(self, route: RibRoute, origin: int | None) -> str | None:
+        """Return the reason why the route must not be advertised; None if it is valid."""
+        owners = {block.region for block in self._owned.exact(route.prefix)} or {
+            region.name for region in self._plan.regions if self._may_advertise(region, route)
+        }
+        if not owners:
+            return self._describe_unplanned(route.prefix)
+        expected = {self._as_numbers.get(region) for region in owners}
+        return None if origin in expected or None in expected else f"belongs to {format_list(sorted(owners))}"
+
+    def _may_advertise(self, region: RegionPlan, route: RibRoute) -> bool:
+        """Return whether the prefix is the region's service CIDR, a pod aggregate or a valid host route."""
+        prefix, is_host = route.prefix, route.prefix.prefixlen == ADDRESS_BITS
+        if prefix.subnet_of(region.service_cidr):
+            return self._plan.services_routed and (is_host or prefix == region.service_cidr)
+        if not covers(region.pod_cidrs, prefix):
+            return False
+        if not is_host:
+            return prefix.prefixlen < min(region.block_sizes) and not self._owned.longest(prefix)
+        owners = {self._nodes.get((block.region, block.node or "")) for block in self._owned.longest(prefix)}
+        hosts = self._address_hosts.get(prefix) or owners
+        return bool(hosts) and (route.next_hop is None or route.next_hop in hosts)
+
+    def _describe_unplanned(self, prefix: IPv4Network) -> str:
+        if prefix == DEFAULT_ROUTE:
+            return "the default route"
+        covering = self._owned.longest(prefix)
+        if covering:
+            return f"a subnet of block {covering[0].cidr}, owned by {covering[0].node}"
+        for region in self._plan.regions:
+            if covers(region.pod_cidrs, prefix):
+                return f"a block of {region.name} that no node owns"
+            for kind, cidrs in (("VPC CIDR", region.networks), ("node subnet", region.node_cidrs)):
+                for cidr in filter(prefix.overlaps, cidrs):
+                    return f"overlaps the {kind} {cidr} of {region.name}"
+            if prefix.overlaps(region.service_cidr):
+                return f"overlaps the service CIDR {region.service_cidr} of {region.name}"
+        return "outside all planned CIDRs"
+
+
+def _lowest_metric(routes: Sequence[FibRoute]) -> FibRoute | None:
+    return min(routes, key=lambda route: route.metric or 0, default=None)
+
+
+def _describe_kind(route: FibRoute) -> str:
+    return f"{'an' if route.kind[0] in 'aeiou' else 'a'} {route.kind} route"
+
+
+def _endpoints(route: FibRoute) -> Sequence[IPv4Address | None]:
+    return route.tunnel_endpoints or [gateway for gateway, _ in route.gateways if gateway is not None]
+
+
+def _not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock]) -> str:
+    regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
+    if len(nodes) == 1:
+        return "only this node is affected: its routing agent missed the update, or the route was deleted from the FIB"
+    if len(owners) == 1:
+        return f"{format_list(blocks[0].owners)} does not advertise the block"
+    if len(regions) == 1:
+        return f"{next(iter(regions))} receives no routes from {blocks[0].region}: check the peering between them"
+    return f"{blocks[0].region} advertises no routes: check its peerings"
+
+
+def _kernel_imports(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
+    """Map each prefix that BIRD imported from a kernel to the nodes that imported it."""
+    importers: defaultdict[IPv4Network, list[NodeKey]] = defaultdict(list)
+    for route, nodes in distinct_rows(routing.routes):
+        if route.protocol.startswith(KERNEL_PROTOCOL) and not route.from_bgp:
+            importers[route.prefix] += nodes
+    return dict(importers)
+
+
+def _redistribution_cause(nodes: Sequence[NodeKey]) -> str:
+    return f"BIRD redistributes a kernel route that was added on {format_list(map(qualify_name, nodes))}"
+
+
+def _rib_gaps(inventory: Inventory, routing: Routing) -> list[Finding]:
+    observed = reporting_nodes(routing.routes)
+    return [
+        node_gap(node, "the RIB", routing.gaps) for node in inventory.nodes if (node.region, node.name) not in observed
+    ]
+
+
+def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, *, services: bool = False) -> Verdict:
+    """Verify that every node routes the remote pod or service CIDRs to a gateway (NET-ROUTE-008, NET-ROUTE-011)."""
+    kind = "service" if services else "pod"
+    tables = node_tables(forwarding.routes, list, remote_filter(plan))
+    nodes = planned_nodes(plan, inventory)
+    required = [
+        ((node.region, node.name), cidr)
+        for node in nodes
+        if (node.region, node.name) in tables
+        for other in plan.others(node.region)
+        for cidr in ((other.service_cidr,) if services else other.pod_cidrs)
+    ]
+    problems = ((node, (cidr, problem)) for node, cidr in required for problem in _not_forwarded(tables[node], cidr))
+    return conclude(
+        expected=f"every node has a route to the {kind} CIDRs of the other regions",
+        examined=len(required),
+        what=f"routes to remote {kind} CIDRs",
+        measured=format_groups((region, cidr) for (region, _), cidr in required),
+        violations=[
+            Finding(f"{describe_nodes(affected, inventory)} -> {cidr}", "a route to a gateway", problem)
+            for affected, details in group_by_location(problems)
+            for cidr, problem in details
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *missing_region_gaps(plan, (node.region for node in nodes), "nodes"),
+            *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in tables),
+        ],
+    )
+
+
+def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
+    """Describe the routes that keep all or part of `cidr` from reaching a gateway."""
+    best = {route.prefix: route for route in sorted(routes, key=lambda route: -(route.metric or 0))}
+    covering = max((prefix for prefix in best if cidr.subnet_of(prefix)), key=lambda net: net.prefixlen, default=None)
+    if covering is None:
+        yield "no route"
+    for prefix, route in best.items():
+        if (prefix == covering or prefix.subnet_of(cidr)) and not any(gateway for gateway, _ in route.gateways):
+            devices = format_list(device for _, device in route.gateways)
+            yield f"{prefix} is on-link at {devices}" if devices else f"{route.kind} {prefix}"

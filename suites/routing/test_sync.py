@@ -1,22 +1,207 @@
-"""Check that Cilium agents have synchronized remote nodes and security identities."""
+"""Verify the node lists, security identities and health probes of Cilium agents (NET-ROUTE, MESH-CP)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.control_plane.sync import judge_known_identities, judge_known_nodes, judge_tunnel_peers
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from ipaddress import IPv4Network
+from itertools import product
+
+from meshproof import requirement
+from meshproof.analysis.cni_state import agent_gaps
+from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
+    Addressing,
+    Federation,
+    Inventory,
+    KnownNode,
+    Node,
+)
+from meshproof.model.facts.findings import describe_nodes, gap_findings
+from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
+from meshproof.model.measurements import format_groups
+from meshproof.model.plan import Plan, RegionPlan, regions_by_mesh_name
+from meshproof.model.suggestions import did_you_mean
+from meshproof.model.verdict import Finding, Verdict, conclude
+
+_MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
+_MISSED_DELETION = "the agent missed the deletion of the node"
+_NOT_SYNCED = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
 
 
-@pytest.mark.needs("tunnel-map")
-@pytest.mark.requirement("NET-ROUTE-015")
-def test_tunnel_peers_are_in_node_subnets(plan, facts, require):
-    require(judge_tunnel_peers(plan, facts.inventory, facts.federation))
+@requirement("NET-ROUTE-019")
+def test_remote_nodes_are_synchronized(
+    plan: Plan, inventory: Inventory, addressing: Addressing, federation: Federation
+) -> Verdict:
+    """Verify that every agent lists every remote node with its cluster, address and pod CIDRs (NET-ROUTE-019)."""
+    regions = regions_by_mesh_name(plan)
+    present = {(node.region, node.name): node for node in inventory.registered_nodes}
+    blocks: defaultdict[NodeKey, set[IPv4Network]] = defaultdict(set)
+    for block in addressing.blocks:
+        # The node list shows neither the CIDRs of multi-pool IPAM nor the addresses that a VPC allocates.
+        if block.node is not None and not block.pool and block.cidr.num_addresses > 1:
+            blocks[block.region, block.node].add(block.cidr)
+    lists = node_tables(federation.nodes, list)
+    deviations: list[tuple[NodeKey, tuple[str, str, str, str | None]]] = []
+    examined = 0
+    nodes = planned_nodes(plan, inventory)
+    for agents in equivalent_nodes(((node.region, node.name) for node in nodes), lists):
+        key = agents[0]
+        entries = {(regions[known.cluster].name, known.name): known for known in lists[key] if known.cluster in regions}
+        others = [node for node in nodes if node.region != key[0]]
+        examined += len(agents) * len(others)
+        for node in others:
+            target = qualify_name((node.region, node.name))
+            entry = entries.get((node.region, node.name))
+            if entry is None:
+                deviations += product(agents, [(target, "listed", "not in the agent's list", _NOT_SYNCED)])
+                continue
+            mismatches = _node_mismatches(entry, node, blocks[node.region, node.name])
+            deviations += product(agents, [(target, *mismatch) for mismatch in mismatches])
+        for entry in lists[key]:
+            name = f"{entry.cluster}/{entry.name}"
+            if entry.cluster not in regions:
+                actual = f"unknown cluster{did_you_mean(entry.cluster, regions)}"
+                deviations += product(agents, [(name, "nodes of planned clusters only", actual, _MISNAMED)])
+            elif (regions[entry.cluster].name, entry.name) not in present and not inventory.gaps:
+                actual = "listed, but the cluster has no such node"
+                deviations += product(agents, [(name, "not listed", actual, _MISSED_DELETION)])
+    return conclude(
+        expected="every agent lists every remote node with its cluster name, current address and pod CIDRs",
+        examined=examined,
+        what="remote node entries",
+        measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
+        violations=[
+            Finding(f"agents on {describe_nodes(agents, inventory)}: node {target}", expected, observed, cause)
+            for agents, failures in group_by_location(deviations)
+            for target, expected, observed, cause in failures
+        ],
+        gaps=[
+            *gap_findings([*inventory.gaps, *addressing.gaps]),
+            *agent_gaps(nodes, set(lists), "the agent's node list", federation),
+        ],
+        remedy="compare `cilium-dbg node list` on that node with the CiliumNode objects of the other cluster",
+    )
 
 
-@pytest.mark.requirement("NET-ROUTE-019")
-def test_remote_nodes_are_synchronized(plan, facts, require):
-    require(judge_known_nodes(plan, facts.inventory, facts.addressing, facts.federation))
+@requirement("NET-ROUTE-015", needs=["tunnel-map"])
+def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
+    """Verify that every agent has tunnel peers in each remote node subnet and none outside the plan (NET-ROUTE-015)."""
+    regions = regions_by_mesh_name(plan)
+    lists = node_tables(federation.nodes, list)
+    deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
+    nodes = planned_nodes(plan, inventory)
+    subnets = plan.node_cidrs
+    examined = 0
+    for agents in equivalent_nodes(((node.region, node.name) for node in nodes), lists):
+        key = agents[0]
+        remote = [entry for entry in lists[key] if entry.address is not None and not _is_local(entry, key[0], regions)]
+        examined += len(agents) * len(remote)
+        for other in plan.others(key[0]):
+            if not any(covers(other.node_cidrs, entry.address) for entry in remote):
+                actual = f"no node in {format_list(other.node_cidrs)}, the node subnet of {other.name}"
+                cause = "packets from that region are not recognized as pod traffic"
+                deviations += product(agents, [(actual, "peers in the node subnets of all other regions", cause)])
+        for entry in remote:
+            if not any(entry.address in subnet for subnet in subnets):
+                actual = f"{entry.address} ({entry.cluster}/{entry.name})"
+                cause = "a host outside the mesh is treated as a node"
+                deviations += product(agents, [(actual, "peers in planned node subnets only", cause)])
+    return conclude(
+        expected="every agent has tunnel peers in each remote node subnet and none outside the planned subnets",
+        examined=examined,
+        what="remote tunnel peers",
+        measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
+        violations=[
+            Finding(f"agents on {describe_nodes(agents, inventory)}", expected, observed, cause)
+            for agents, failures in group_by_location(deviations)
+            for observed, expected, cause in failures
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *agent_gaps(nodes, set(lists), "the agent's node list", federation),
+        ],
+    )
 
 
-@pytest.mark.needs("tunnel-map")
-@pytest.mark.requirement("NET-ROUTE-020")
-def test_identities_are_synchronized(plan, facts, require):
-    require(judge_known_identities(plan, facts.inventory, facts.federation))
+@requirement("NET-ROUTE-020", needs=["tunnel-map"])
+def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
+    """Verify that every agent has all identities of every cluster, in that cluster's numeric range (NET-ROUTE-020)."""
+    names = regions_by_mesh_name(plan)
+    known: defaultdict[NodeKey, dict[str, int]] = defaultdict(dict)
+    deviations: list[tuple[NodeKey, tuple[str, str, str, str | None]]] = []
+    for item in federation.identities:
+        key = (item.region, item.node)
+        known[key][item.cluster] = item.identities
+        if item.cluster not in names:
+            actual = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
+            deviations.append((key, (item.cluster, "a planned cluster name", actual, _MISNAMED)))
+        elif item.out_of_range:
+            required = "identities in the numeric range of its cluster id"
+            actual = f"{item.out_of_range} of {item.identities} out of range"
+            cause = "the cluster's id was changed, or another cluster uses its name"
+            deviations.append((key, (item.cluster, required, actual, cause)))
+        elif item.missing:
+            actual = f"identity {format_list(item.missing)} missing"
+            cause = "the agent missed an update: policy on that node drops traffic of those workloads"
+            deviations.append((key, (item.cluster, "all identities that the cluster's own agents list", actual, cause)))
+    nodes = planned_nodes(plan, inventory)
+    examined = 0
+    for node in nodes:
+        key = (node.region, node.name)
+        if key not in known:
+            continue
+        for name in names:
+            examined += 1
+            if not known[key].get(name):
+                mismatch = (name, "identities of its pods", "no identities", "its kvstore is empty or not synchronized")
+                deviations.append((key, mismatch))
+    return conclude(
+        expected=f"every agent has all identities of the clusters {format_list(names, limit=8)}",
+        examined=examined,
+        what="per-cluster identity lists of agents",
+        measured=format_groups(((item.cluster, item.identities) for item in federation.identities), "identity count"),
+        violations=[
+            Finding(f"agents on {describe_nodes(agents, inventory)}: {cluster}", expected, observed, cause)
+            for agents, failures in group_by_location(deviations)
+            for cluster, expected, observed, cause in failures
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *agent_gaps(nodes, set(known), "the agent's identity list", federation),
+            *_unconfirmed_shortfalls(federation),
+        ],
+    )
+
+
+def _unconfirmed_shortfalls(federation: Federation) -> Iterator[Finding]:
+    """Yield a gap for each agent with fewer identities than another, unless a second sample rules out churn."""
+    highest: defaultdict[str, int] = defaultdict(int)
+    for item in federation.identities:
+        highest[item.cluster] = max(highest[item.cluster], item.identities)
+    for item in federation.identities:
+        if item.missing is None and item.identities < highest[item.cluster]:
+            yield Finding(
+                f"agent on {qualify_name((item.region, item.node))}: {item.cluster}",
+                "as many identities as other agents list",
+                f"{item.identities} of {highest[item.cluster]}, in a single sample",
+            )
+
+
+def _node_mismatches(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> list[tuple[str, str, str | None]]:
+    """Return (expected, observed, cause) for each difference between an agent's entry and the node."""
+    mismatches: list[tuple[str, str, str | None]] = []
+    if entry.address != node.internal_ip:
+        cause = "the node was replaced or renumbered, and the agent missed the update"
+        mismatches.append((f"at {node.internal_ip}", f"at {entry.address or 'no address'}", cause))
+    missing = sorted(blocks - set(entry.pod_cidrs))
+    if missing:
+        observed = f"listed with {format_list(entry.pod_cidrs) or 'no pod CIDR'}"
+        mismatches.append((f"pod CIDR {format_list(missing)}", observed, "packets for its pods are misrouted"))
+    return mismatches
+
+
+def _is_local(entry: KnownNode, region: str, regions: Mapping[str, RegionPlan]) -> bool:
+    return entry.cluster in regions and regions[entry.cluster].name == region

@@ -1,49 +1,199 @@
-"""Verify database failover and quorum behaviour when regions fail."""
+"""Verify that the database fails over within the RTO when one region is lost (DB-SURV)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.survival.failover import (
-    judge_client_failover,
-    judge_isolation,
-    judge_pods_lost,
-    judge_primary_lost,
+from collections.abc import Sequence
+
+from meshproof import requirement
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.placement import check_zone_goals
+from meshproof.analysis.survival.availability import (
+    MIN_ACKS,
+    AccessType,
+    Availability,
+    format_errors,
+    measure_regions,
+    refused_time,
+    select_operations,
 )
-from meshproof.analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
+from meshproof.analysis.survival.outages import (
+    complete_outages,
+    conclude_outages,
+    sample_size_gaps,
+    select_outages,
+    surviving_regions,
+    untested_regions,
+)
+from meshproof.analysis.survival.recovery import check_durability
+from meshproof.analysis.survival.user_data import check_user_data
+from meshproof.model.facts.database import POSTGRESQL, Database
+from meshproof.model.facts.operation import OperationResult
+from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.fleet import OutageMode
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Outcome, Verdict, not_tested
 
-pytestmark = pytest.mark.disruptive
+PROCESS_FAILURES = (OutageMode.PODS, OutageMode.POWER, OutageMode.HANG)
+PARTITIONS = (OutageMode.ISOLATION, OutageMode.ONE_WAY)
 
-
-@pytest.mark.requirement("DB-SURV-001")
-def test_failover_after_pod_loss(plan, outages, require):
-    require(judge_pods_lost(plan, outages))
-
-
-@pytest.mark.requirement("DB-SURV-014")
-def test_clients_fail_over_to_remote_region(plan, outages, require):
-    require(judge_client_failover(plan, outages))
-
-
-@pytest.mark.requirement("DB-SURV-002")
-def test_failover_after_partition(plan, outages, require):
-    require(judge_isolation(plan, outages))
-
-
-@pytest.mark.requirement("DB-SURV-003")
-def test_isolated_region_accepts_no_writes(plan, outages, require):
-    require(judge_no_split_brain(plan, outages))
-
-
-@pytest.mark.requirement("DB-SURV-011")
-def test_failover_from_primary_region(plan, facts, outages, require):
-    require(judge_primary_lost(plan, outages, facts.database))
+_SLOW_FAILOVER = "the surviving regions have no quorum, leader election is slow, or clients reconnect too late"
 
 
-@pytest.mark.tested_if("the loss of two regions costs the test data its quorum")
-@pytest.mark.requirement("DB-SURV-006")
-def test_quorum_loss_stops_writes_without_data_loss(plan, facts, outages, require):
-    require(judge_two_regions(plan, outages, facts.database))
+@requirement("DB-SURV-001", disruptive=True)
+def test_failover_after_pod_loss(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+    """DB-SURV-001: verify failover within the RTO when a region loses power or its database pods."""
+    relevant = select_outages(outages, PROCESS_FAILURES, regions=1)
+    return _judge(
+        plan, relevant, "one region loses power or its database pods", [], warnings=untested_regions(plan, relevant)
+    )
 
 
-@pytest.mark.requirement("DB-SURV-007")
-def test_recovery_from_pod_loss_in_every_region(plan, facts, outages, require):
-    require(judge_pod_loss_per_region(plan, outages, facts.database))
+@requirement("DB-SURV-002", disruptive=True)
+def test_failover_after_partition(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+    """DB-SURV-002: verify failover within the RTO when a region is partitioned."""
+    return _judge(plan, select_outages(outages, PARTITIONS, regions=1), "one region is partitioned", [])
+
+
+@requirement("DB-SURV-011", disruptive=True)
+def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
+    """DB-SURV-011: verify the survival goals, and failover within the RTO when the primary region is lost."""
+    relevant = [
+        outage
+        for outage in select_outages(outages, (*PROCESS_FAILURES, *PARTITIONS), regions=1)
+        if outage.primary and outage.primary in outage.regions
+    ]
+    violations, gaps = _check_goals(plan, database)
+    if outages and not relevant and not violations and all(outage.primary for outage in outages):
+        return not_tested("", "needs an outage of the primary region", opt_in=True)
+    return _judge(plan, relevant, "the primary region is lost", gaps, violations)
+
+
+@requirement("DB-SURV-014", disruptive=True)
+def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+    """DB-SURV-014: verify that clients fail over to another region when their local database pods are down."""
+    relevant = select_outages(outages, (OutageMode.PODS,), regions=1)
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    examined = 0
+    for outage in complete_outages(relevant, gaps, "operations"):
+        effective, healing = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
+        for region, work in ((region, work) for region in outage.regions for work in AccessType):
+            operations = select_operations(outage.operations, region, work)
+            attempted = [op for op in operations if effective < op.invoked < healing]
+            acknowledged = [op for op in attempted if op.result is OperationResult.OK and op.completed < healing]
+            before = [op for op in operations if op.result is OperationResult.OK and op.completed < effective]
+            subject, expected = f"{outage.name}: {work.value} in {region}", "failover to another region"
+            examined += 1
+            if len(acknowledged) >= MIN_ACKS:
+                continue
+            refused = refused_time(outage.operations, region, effective, healing)
+            if len(before) < MIN_ACKS or len(attempted) < MIN_ACKS:
+                observed = f"{len(before)} acknowledged before the fault, {len(attempted)} attempted during it"
+                gaps.append(Finding(subject, expected, f"too few operations: {observed}"))
+            elif acknowledged or healing - effective - refused < plan.budgets.rto.total_seconds():
+                observed = (
+                    f"too few acknowledgements: {len(acknowledged)}/{len(attempted)} in {healing - effective:.1f} s"
+                )
+                gaps.append(Finding(subject, expected, observed))
+            else:
+                observed = (
+                    f"0/{len(attempted)} acknowledged in {healing - effective:.1f} s ({format_errors(attempted)})"
+                )
+                cause = "the DNS names of remote database pods do not resolve, or network policy denies the traffic"
+                violations.append(Finding(subject, expected, observed, cause))
+    return conclude_outages(
+        expected="Clients in a region without database pods fail over to another region by DNS name",
+        outages=relevant,
+        examined=examined,
+        violations=violations,
+        gaps=gaps,
+        what="read and write workloads in failed regions",
+        summary=f"clients in {format_list(dict.fromkeys(r for outage in relevant for r in outage.regions))} "
+        "failed over "
+        "to other regions",
+        warnings=untested_regions(plan, relevant),
+    )
+
+
+def _judge(
+    plan: Plan,
+    relevant: Sequence[Outage],
+    condition: str,
+    gaps: Sequence[Finding],
+    violations: Sequence[Finding] = (),
+    warnings: Sequence[str] = (),
+) -> Verdict:
+    """Compare the read and write downtime of every surviving region with the RTO budget."""
+    budget = plan.budgets.rto.total_seconds()
+    all_gaps, all_violations = list(gaps), list(violations)
+    measurements: list[Availability] = []
+    complete = list(complete_outages(relevant, all_gaps, "operations"))
+    for outage in complete:
+        for availability in measure_regions(outage, surviving_regions(plan, outage)):
+            measurements.append(availability)
+            subject, expected = f"{outage.name}: {availability.subject}", f"an RTO of at most {budget:g} s"
+            if not availability.baseline_acks or not availability.attempted:
+                all_gaps += sample_size_gaps(outage, availability)
+            elif availability.exceeds(budget, outage.operations):
+                suffix = "" if availability.resumed else ", until the fault was healed"
+                all_violations.append(
+                    Finding(subject, expected, f"unavailable for {availability.downtime:.1f} s{suffix}", _SLOW_FAILOVER)
+                )
+            elif not availability.resumed and availability.downtime <= budget:
+                observed = (
+                    f"unavailable for {availability.downtime:.1f} s; the fault was healed before the RTO budget expired"
+                )
+                all_gaps.append(Finding(subject, expected, observed))
+            else:
+                all_gaps += sample_size_gaps(outage, availability)
+    user_data = check_user_data(plan, complete)
+    summary = ""
+    if measurements:
+        slowest = max(measurements, key=lambda availability: availability.downtime)
+        canaries = "".join(f", {name} {downtime:.1f} s" for name, downtime in user_data.canaries.items())
+        summary = f"RTO {slowest.downtime:.1f} s (budget {budget:g} s; {slowest.subject}){canaries}. "
+        summary += _describe_rpo(plan, relevant)
+    return conclude_outages(
+        expected=f"When {condition}, the other regions resume reads and writes within the RTO of {budget:g} s",
+        outages=relevant,
+        examined=len(measurements),
+        violations=all_violations + user_data.violations,
+        gaps=all_gaps + user_data.gaps,
+        what="read and write workloads in surviving regions",
+        summary=summary,
+        warnings=[*warnings, *user_data.warnings],
+    )
+
+
+def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
+    """Claim RPO 0 only if the histories of these outages prove it."""
+    durability = check_durability(plan, outages)
+    if durability.outcome is not Outcome.MET:
+        return "RPO 0 not confirmed: see DB-SURV-005"
+    return f"RPO 0: none of {durability.examined} acknowledged writes lost"
+
+
+def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for the configuration. For `must_survive` they are those of DB-SURV-012."""
+    subject = "the database"
+    if database.engine == POSTGRESQL:
+        expected = "synchronous cross-region replication"
+        if database.synchronous is None:
+            return [], [Finding(subject, expected, "replication mode unknown")]
+        cause = "synchronous_mode is off, so a failover can lose acknowledged writes (RPO > 0)"
+        observed = "writes are acknowledged before a second region has them"
+        return [] if database.synchronous else [Finding(subject, expected, observed, cause)], []
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    if database_of(plan).must_survive:
+        goals = check_zone_goals(plan, database)
+        gaps += goals.gaps if goals.outcome is Outcome.VIOLATED else goals.findings
+        violations += (finding for finding in goals.findings if finding not in gaps)
+    expected = "to accept SURVIVE REGION FAILURE"
+    if database.accepts_region_goal is None:
+        gaps.append(Finding(subject, expected, "the statement could not be run"))
+    elif not database.accepts_region_goal:
+        cause = "the cluster has fewer than three regions, or lacks the licence that this version requires"
+        violations.append(Finding(subject, expected, "SURVIVE REGION FAILURE rejected", cause))
+    return violations, gaps

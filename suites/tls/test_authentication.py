@@ -1,42 +1,242 @@
-"""Check TLS and client authentication on the database's ports."""
+"""Verify the certificates that database pods serve, and that the pods reject unauthorized clients (SEC-TLS).
 
-import pytest
+A broken server rejects every client, so a rejection counts only if the control login succeeds at the same pod from the
+same region.
+"""
 
-from meshproof.analysis.tls.authentication import (
-    judge_console,
-    judge_credentials,
-    judge_demo_users,
-    judge_foreign_node,
-    judge_names_served,
-    judge_plaintext,
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from meshproof import requirement
+from meshproof.analysis.certificate_names import matches_hostname
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.facts import (
+    COCKROACHDB,
+    Certificate,
+    DatabasePort,
+    Login,
+    LoginKind,
+    PresentedChain,
+    Tls,
 )
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list
+from meshproof.model.measurements import format_values
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Verdict, conclude
+
+PORT_LABELS = {DatabasePort.SQL: "SQL", DatabasePort.CONSOLE: "console"}
 
 
-@pytest.mark.requirement("SEC-TLS-001")
-def test_plaintext_is_rejected(plan, facts, require):
-    require(judge_plaintext(plan, facts.tls))
+@requirement("SEC-TLS-001")
+def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-001: verify that the SQL port rejects plaintext logins."""
+    database = database_of(plan)
+    return _judge_rejections(
+        plan,
+        tls,
+        (LoginKind.PLAINTEXT,),
+        expected=f"port {database.sql_port} of every database pod rejects logins without TLS",
+        cause="TLS is disabled or optional",
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-002")
-def test_console_requires_https(plan, facts, require):
-    require(judge_console(plan, facts.tls))
+@requirement("SEC-TLS-002")
+def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-002: verify that the console port requires TLS and chains to the planned CA."""
+    database = database_of(plan)
+    anchors = {ca.key for ca in tls.trusted_cas}
+    handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.CONSOLE]
+    plain = [login for login in tls.logins if login.port is DatabasePort.CONSOLE]
+    violations: dict[tuple[str, str], Finding] = {}
+    for handshake in handshakes:
+        if handshake.chain and not chains_to(handshake.chain, anchors):
+            observed = f"certificate issued by an untrusted CA ({handshake.chain[-1].issuer})"
+        elif not handshake.chain and handshake.verified is False:
+            observed = f"TLS handshake failed: {handshake.detail}"
+        else:
+            continue
+        violations[handshake.region, handshake.pod] = Finding(
+            _pod(handshake), "a certificate from the planned CA", observed
+        )
+    for login in plain:
+        if login.accepted:
+            finding = Finding(_pod(login), "no metrics without TLS", f"served over plain HTTP: {login.detail}")
+            violations.setdefault((login.region, login.pod), finding)
+    return conclude(
+        expected=f"port {database.console_port} requires HTTPS and presents a certificate from the planned CA",
+        examined=sum(bool(handshake.chain) for handshake in handshakes),
+        what="TLS handshakes with the console port",
+        measured=format_values(f"{each.version} issued by {each.chain[0].issuer}" for each in handshakes if each.chain),
+        violations=violations.values(),
+        gaps=[
+            *(_handshake_gap(handshake) for handshake in handshakes if handshake.verified is None),
+            *(
+                Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail)
+                for login in plain
+                if login.accepted is None
+            ),
+            *_coverage_gaps(plan, tls, {handshake.region for handshake in handshakes}),
+        ],
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-005")
-def test_served_certificates_match_fqdn(plan, facts, require):
-    require(judge_names_served(plan, facts.tls))
+@requirement("SEC-TLS-005")
+def test_served_certificates_match_fqdn(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-005: verify that every pod's certificate is valid for its FQDN."""
+    handshakes = [handshake for handshake in tls.presented if _uses_own_name(plan, handshake)]
+    violations: dict[tuple[str, str, DatabasePort], Finding] = {}
+    for handshake in handshakes:
+        if not handshake.chain:
+            continue
+        subject, expected = (
+            f"{_pod(handshake)}, {PORT_LABELS[handshake.port]} port",
+            f"a certificate for {handshake.name}",
+        )
+        if not matches_hostname(handshake.chain[0], handshake.name):
+            finding = Finding(subject, expected, f"DNS SANs: {format_list(handshake.chain[0].names) or 'none'}")
+        elif handshake.verified is False and not _has_other_defect(handshake, tls):
+            finding = Finding(
+                subject, f"successful verification as {handshake.name}", f"from {handshake.source}: {handshake.detail}"
+            )
+        else:
+            continue
+        violations.setdefault((handshake.region, handshake.pod, handshake.port), finding)
+    return conclude(
+        expected="every database pod serves a certificate that is valid for its FQDN",
+        examined=sum(bool(handshake.chain) for handshake in handshakes),
+        what="certificates served to other regions",
+        measured=format_values((handshake.name for handshake in handshakes if handshake.chain), "valid for"),
+        violations=violations.values(),
+        gaps=[
+            *(_handshake_gap(handshake) for handshake in handshakes if not handshake.chain),
+            *_coverage_gaps(plan, tls, {handshake.region for handshake in handshakes}),
+        ],
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-013")
-def test_login_requires_credentials(plan, facts, require):
-    require(judge_credentials(plan, facts.tls))
+@requirement("SEC-TLS-013")
+def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-013: verify that logins without valid credentials are rejected."""
+    return _judge_rejections(
+        plan,
+        tls,
+        (LoginKind.WITHOUT_CREDENTIALS, LoginKind.FOREIGN_CERTIFICATE),
+        expected="the declared user cannot log in without credentials, or with a certificate from an untrusted CA",
+        cause="an HBA rule uses the method `trust` (pg_hba.conf, server.host_based_authentication.configuration)",
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-014")
-def test_published_passwords_are_rejected(plan, facts, require):
-    require(judge_demo_users(plan, facts.tls))
+@requirement("SEC-TLS-014")
+def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-014: verify that demo users cannot log in with their published password."""
+    return _judge_rejections(
+        plan,
+        tls,
+        (LoginKind.PUBLISHED_PASSWORD,),
+        expected="the demo users of public tutorials cannot log in with their published password",
+        cause="the user and password were copied from a tutorial",
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-015")
-def test_untrusted_nodes_are_rejected(plan, facts, require):
-    require(judge_foreign_node(plan, facts.tls))
+@requirement("SEC-TLS-015")
+def test_untrusted_nodes_are_rejected(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-015: verify that inter-node mTLS rejects a certificate from an untrusted CA."""
+    database = database_of(plan)
+    protocol = "RPC" if database.engine == COCKROACHDB else "replication"
+    return _judge_rejections(
+        plan,
+        tls,
+        (LoginKind.FOREIGN_NODE,),
+        expected=f"{protocol} connections with a node certificate from an untrusted CA are rejected",
+        cause="node certificates are not verified, or an additional CA is trusted",
+    )
+
+
+def chains_to(chain: tuple[Certificate, ...], anchors: set[str]) -> bool:
+    """Return whether a chain (leaf first) is signed by one of the trust anchors, given as `Certificate.key`."""
+    signers = {certificate.key: certificate for certificate in chain}
+    certificate, visited = chain[0], set[str]()
+    while certificate.key not in visited:
+        if certificate.issuer_key in anchors:
+            return True
+        visited.add(certificate.key)
+        certificate = signers.get(certificate.issuer_key, certificate)
+    return False
+
+
+def _judge_rejections(plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str) -> Verdict:
+    logins = [login for login in tls.logins if login.attempt in attempts and login.port is not DatabasePort.CONSOLE]
+    violations: dict[tuple[str, str, LoginKind, str], Finding] = {}
+    gaps: list[Finding] = []
+    for login in logins:
+        if login.accepted:
+            key = (login.region, login.pod, login.attempt, login.user)
+            observed = f"accepted from {login.source}: {login.detail}"
+            violations.setdefault(key, Finding(_pod(login), f"rejection of {_describe_client(login)}", observed, cause))
+        elif login.accepted is None:
+            gaps.append(Finding(_pod(login), f"a login result for {_describe_client(login)}", login.detail))
+    return conclude(
+        expected=expected,
+        examined=len(logins),
+        what="unauthorized login attempts",
+        measured=format_values(map(_describe_client, logins), "control logins succeeded; rejected"),
+        violations=violations.values(),
+        gaps=[*gaps, *_control_gaps(tls, logins), *_coverage_gaps(plan, tls, {login.region for login in logins})],
+    )
+
+
+def _control_gaps(tls: Tls, logins: list[Login]) -> Iterator[Finding]:
+    ports = {DatabasePort.SQL, *(login.port for login in logins)}
+    authorized: dict[tuple[str, str, str], list[Login]] = {}
+    for login in tls.logins:
+        if login.attempt is LoginKind.AUTHORIZED and login.port in ports:
+            authorized.setdefault((login.source, login.region, login.pod), []).append(login)
+    for key in dict.fromkeys((login.source, login.region, login.pod) for login in logins):
+        source, region, pod = key
+        subject, expected = f"{region}/{pod}, from {source}", "a successful control login"
+        controls = authorized.get(key, [])
+        failed = next((login for login in controls if not login.accepted), None)
+        if failed is not None:
+            yield Finding(subject, expected, failed.detail)
+        elif not controls:
+            yield Finding(subject, expected, "control login not attempted")
+
+
+def _describe_client(login: Login) -> str:
+    return {
+        LoginKind.PLAINTEXT: "a client without TLS",
+        LoginKind.WITHOUT_CREDENTIALS: f"{login.user} without certificate or password",
+        LoginKind.FOREIGN_CERTIFICATE: f"{login.user} with a certificate from an untrusted CA",
+        LoginKind.PUBLISHED_PASSWORD: f"{login.user} with the published password",
+        LoginKind.FOREIGN_NODE: "a node with a certificate from an untrusted CA",
+    }.get(login.attempt, login.user)
+
+
+def _uses_own_name(plan: Plan, handshake: PresentedChain) -> bool:
+    return handshake.name == database_of(plan).pod_fqdn(handshake.region, handshake.pod)
+
+
+def _has_other_defect(handshake: PresentedChain, tls: Tls) -> bool:
+    """Return whether issuer, validity or key usage explains a failed verification; other requirements cover these."""
+    anchors = {ca.key for ca in tls.trusted_cas}
+    certificates = [*handshake.chain, *tls.trusted_cas]
+    valid = all(certificate.not_before <= tls.at <= certificate.not_after for certificate in certificates)
+    return not chains_to(handshake.chain, anchors) or not valid or not handshake.chain[0].server
+
+
+def _handshake_gap(handshake: PresentedChain) -> Finding:
+    subject = f"{_pod(handshake)}, {PORT_LABELS[handshake.port]} port, from {handshake.source}"
+    return Finding(subject, "a certificate to be presented", handshake.detail)
+
+
+def _coverage_gaps(plan: Plan, tls: Tls, probed: set[str]) -> list[Finding]:
+    gaps = gap_findings(tls.gaps, "presented", "logins")
+    missing = [region.name for region in plan.regions if region.name not in probed]
+    unprobed = [Finding(f"database pods of {name}", "a connection attempt", "not probed") for name in missing]
+    return gaps or unprobed
+
+
+def _pod(fact: PresentedChain | Login) -> str:
+    return f"{fact.region}/{fact.pod}"

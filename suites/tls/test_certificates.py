@@ -1,60 +1,466 @@
 """Check the certificates and private keys in the database's Secrets and pods."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.tls.certificates import (
-    judge_ca_bundles,
-    judge_ca_key,
-    judge_key_modes,
-    judge_node_sans,
-    judge_regional_certificates,
-    judge_root_key,
-    judge_secrets,
-    judge_subjects,
-    judge_validity,
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import timedelta
+
+from meshproof import requirement
+from meshproof.analysis.certificate_names import matches_hostname, planned_sans
+from meshproof.analysis.formation.members import database_of, planned_members
+from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
+from meshproof.model.facts import (
+    Certificate,
+    DatabasePort,
+    SecretEntry,
+    Tls,
+    Workloads,
 )
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, missing_region_gaps
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import DatabasePlan, Plan
+from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.suites.tls.secrets import NODE, ROOT, principals, secret_names
+
+CA_ENTRY = "ca.crt"
+CONSOLE_ENTRY = "ui.crt"
+"""CockroachDB's optional DB Console certificate, which may have any subject."""
+
+TLS_PAIR = ("tls.crt", "tls.key")
+"""Entries of a Secret of type kubernetes.io/tls, as the Helm chart, the operators and cert-manager write it."""
+
+GROUP_AND_OTHERS = 0o077
+GROUP_READ = 0o040
+"""An fsGroup adds this to a Secret's files, which belong to root. CockroachDB accepts such keys."""
+
+RENEWED_MARGIN, SHORT_LIVED_MARGIN = 0.01, 0.05
+"""Fractions of a lifetime. The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7 %."""
 
 
-@pytest.mark.requirement("SEC-TLS-003")
-def test_all_regions_trust_planned_ca(plan, facts, require):
-    require(judge_ca_bundles(plan, facts.tls))
+@requirement("SEC-TLS-007")
+def test_common_names_and_key_usages(plan: Plan, tls: Tls, workloads: Workloads) -> Verdict:
+    return check_subjects(plan, tls, workloads)
 
 
-@pytest.mark.requirement("SEC-TLS-004")
-def test_node_certificates_have_planned_sans(plan, facts, require):
-    require(judge_node_sans(plan, facts.tls))
+@requirement("SEC-TLS-003")
+def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-003: verify that the Secrets of all regions hold exactly the planned CA certificates."""
+    entries = (entry for entry in _planned_entries(plan, tls) if entry.entry == CA_ENTRY)
+    bundles = [(entry.region, _describe_entry(entry), entry.certificates) for entry in entries]
+    bundles += [
+        (file.region, f"{file.region}/{file.pod}: {file.path}", file.ca_bundle) for file in tls.files if file.ca_bundle
+    ]
+    violations = [
+        Finding(location, _describe_bundle(tls.trusted_cas), _describe_bundle(bundle))
+        for _, location, bundle in bundles
+        if _trust_anchors(bundle) != _trust_anchors(tls.trusted_cas)
+    ]
+    return conclude(
+        expected="all regions trust exactly the planned CA certificates",
+        examined=len(bundles),
+        what="CA bundles in Secrets and pods",
+        measured=format_values(f"{ca.subject} {ca.fingerprint[:16]}" for _, _, bundle in bundles for ca in bundle),
+        violations=violations,
+        gaps=[
+            *_secret_gaps(tls),
+            *gap_findings(tls.gaps, "files"),
+            *missing_region_gaps(plan, {region for region, *_ in bundles}, CA_ENTRY),
+        ],
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-006")
-def test_node_certificates_are_regional(plan, facts, require):
-    require(judge_regional_certificates(plan, facts.tls))
+def _trust_anchors(bundle: Sequence[Certificate]) -> set[str]:
+    """Return the fingerprints, without intermediate CAs that another certificate of the bundle has signed."""
+    keys = {ca.key for ca in bundle}
+    return {ca.fingerprint for ca in bundle if ca.subject == ca.issuer or ca.issuer_key not in keys}
 
 
-@pytest.mark.requirement("SEC-TLS-007")
-def test_common_names_and_key_usages(plan, facts, require):
-    require(judge_subjects(plan, facts.tls, facts.workloads))
+def _describe_bundle(bundle: Sequence[Certificate]) -> str:
+    return format_list(f"{ca.subject} ({ca.fingerprint[:16]})" for ca in bundle) or "no certificate"
 
 
-@pytest.mark.requirement("SEC-TLS-008")
-def test_ca_key_is_not_exposed(plan, facts, require):
-    require(judge_ca_key(plan, facts.tls))
+@requirement("SEC-TLS-004")
+def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-004: verify that node certificates have all planned SANs."""
+    violations, examined = [], 0
+    for location, region, certificate in _node_certificates(plan, tls):
+        examined += 1
+        missing = [name for name in planned_sans(plan, region) if name not in certificate.names]
+        # With cert-manager, the Helm chart requests the address as a DNS name.
+        loopback = "127.0.0.1" in certificate.names or any(address.is_loopback for address in certificate.addresses)
+        missing += [] if loopback else ["127.0.0.1"]
+        if missing:
+            observed = f"{format_list(missing, limit=8)} missing"
+            violations.append(Finding(location, f"all SANs planned for {region}", observed))
+    return conclude(
+        expected="every node certificate has the SANs planned for its region",
+        examined=examined,
+        what="node certificates",
+        measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
+        violations=violations,
+        gaps=[*_secret_gaps(tls), *_without_node_certificate(plan, tls)],
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-009")
-def test_node_and_client_secrets_exist(plan, facts, require):
-    require(judge_secrets(plan, facts.tls))
+@requirement("SEC-TLS-006")
+def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-006: verify that no region's node certificate can impersonate another region."""
+    database = database_of(plan)
+    regions_by_key: defaultdict[str, set[str]] = defaultdict(set)
+    violations: list[Finding] = []
+    certificates = list(_node_certificates(plan, tls))
+    for location, region, certificate in certificates:
+        regions_by_key[certificate.key].add(region)
+        for other in plan.others(region):
+            if name := next(
+                (
+                    host
+                    for host in _exclusive_names(plan, tls, other.name, region)
+                    if matches_hostname(certificate, host)
+                ),
+                "",
+            ):
+                violations.append(Finding(location, f"SANs of {region} only", f"also valid for {name}"))
+    for regions in regions_by_key.values():
+        if len(regions) > 1:
+            finding = Finding(
+                f"node certificates of {format_list(sorted(regions))}", "one key per region", "shared key"
+            )
+            violations.append(finding)
+    impersonations = [
+        handshake
+        for handshake in tls.presented
+        if not handshake.name.endswith(f".{database.pod_domain(handshake.region)}")
+    ]
+    for handshake in impersonations:
+        if handshake.verified:
+            location, observed = (
+                f"{handshake.region}/{handshake.pod}",
+                f"verified as {handshake.name} from {handshake.source}",
+            )
+            violations.append(Finding(location, "a hostname mismatch for another region's name", observed))
+    return conclude(
+        expected="every region has its own node key, and no SAN matches another region's names",
+        examined=len(certificates) + len(impersonations),
+        what="node certificates and impersonation attempts",
+        measured=format_groups(((region, each.key[:16]) for _, region, each in certificates), "public key digest"),
+        violations=violations,
+        gaps=[
+            *_secret_gaps(tls),
+            *_without_node_certificate(plan, tls),
+            *gap_findings(tls.gaps, "presented"),
+            *(
+                Finding(
+                    f"{handshake.region}/{handshake.pod}, from {handshake.source}",
+                    "a presented certificate",
+                    handshake.detail,
+                )
+                for handshake in impersonations
+                if not handshake.chain
+            ),
+        ],
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-010")
-def test_key_file_modes(plan, facts, require):
-    require(judge_key_modes(plan, facts.tls))
+def check_subjects(plan: Plan, tls: Tls, workloads: Workloads | None = None) -> Verdict:
+    """SEC-TLS-007: verify the principals and extended key usages of node and client certificates."""
+    database = database_of(plan)
+    violations, examined = [], 0
+    gaps = [*_secret_gaps(tls), *_without_node_certificate(plan, tls)]
+    split = {(entry.region, entry.secret) for entry in tls.secrets if entry.entry == f"client.{NODE}.crt"}
+    for entry in _planned_entries(plan, tls):
+        if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or entry.entry.startswith("ca-") or not entry.certificates:
+            continue
+        examined += 1
+        certificate, is_node = entry.certificates[0], _is_node_certificate(database, tls, entry)
+        expected = NODE if is_node else entry.entry.removeprefix("client.").removesuffix(".crt")
+        if entry.secret == secret_names(database, tls.secrets, entry.region)[1]:
+            expected = ROOT
+        only_serves = is_node and (entry.region, entry.secret) in split
+        mapping = _principal_map(workloads, entry.region) if workloads else {}
+        if not only_serves and expected not in principals(certificate, mapping):
+            finding = Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject)
+            if mapping is None:
+                gaps.append(replace(finding, observed=f"{finding.observed}, and {PRINCIPAL_MAP} is unknown"))
+            else:
+                violations.append(finding)
+        missing = [
+            usage
+            for usage, allowed in (
+                ("serverAuth", certificate.server or not is_node),
+                ("clientAuth", certificate.client or only_serves),
+            )
+            if not allowed
+        ]
+        if missing:
+            violations.append(
+                Finding(
+                    _describe_entry(entry),
+                    f"extended key usage {format_list(missing)}",
+                    f"{format_list(missing)} missing",
+                )
+            )
+    return conclude(
+        expected=f"node certificates have CN={NODE}, serverAuth and clientAuth; the client has CN={ROOT}, clientAuth",
+        examined=examined,
+        what="node and client certificates",
+        measured=format_counts(
+            f"CN={each.certificates[0].subject}" for each in _planned_entries(plan, tls) if each.certificates
+        ),
+        violations=violations,
+        gaps=gaps,
+    )
 
 
-@pytest.mark.requirement("SEC-TLS-011")
-def test_root_key_is_not_mounted(plan, facts, require):
-    require(judge_root_key(plan, facts.tls))
+def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
+    """Return the database principals by certificate principal; None if the start commands are unread or compute it."""
+    starts = (try_parse_start(pod.command) for pod in workloads.pods if pod.region == region)
+    pairs = ",".join(value for start in starts if start for value in start.values(PRINCIPAL_MAP))
+    if "$" in pairs or any(gap.region == region and gap.concerns("pods") for gap in workloads.gaps):
+        return None
+    return dict(pair.rpartition(":")[::2] for pair in pairs.split(",") if pair)
 
 
-@pytest.mark.requirement("SEC-TLS-012")
-def test_certificate_validity(plan, facts, require):
-    require(judge_validity(plan, facts.tls))
+@requirement("SEC-TLS-008")
+def test_ca_key_is_not_exposed(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-008: verify that no CA private key is in the database's namespaces or pods."""
+    certificates = [*tls.trusted_cas, *(cert for entry in tls.secrets for cert in entry.certificates)]
+    ca_names = {cert.key: cert.subject for cert in certificates if cert.is_ca}
+    keys = [entry for entry in tls.secrets if entry.private_key]
+    violations = [
+        Finding(_describe_entry(entry), "no CA private key", f"the key of {ca_names[entry.private_key]}")
+        for entry in keys
+        if entry.private_key in ca_names
+    ]
+    violations += [
+        Finding(f"{file.region}/{file.pod}: {file.path}", "no CA private key", "a CA private key")
+        for file in tls.files
+        if file.is_ca_key
+    ]
+    return conclude(
+        expected="no CA private key is in a Secret of the database's namespaces or mounted in its pods",
+        examined=len(keys) + sum(file.private_key for file in tls.files),
+        what="private keys in Secrets and pods",
+        measured=format_values(ca_names.values(), "none belongs to"),
+        violations=violations,
+        gaps=[
+            *gap_findings(tls.gaps, "secrets", "other_secrets", "files"),
+            *missing_region_gaps(
+                plan, {entry.region for entry in keys}, "a private key in its Secrets, as the control,"
+            ),
+            *missing_region_gaps(plan, {file.region for file in tls.files}, "the files of its database pods"),
+        ],
+    )
+
+
+@requirement("SEC-TLS-009")
+def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-009: verify that every region has complete node and root client Secrets."""
+    database = database_of(plan)
+    expected = [(CA_ENTRY, f"{stem}.crt", f"{stem}.key") for stem in (NODE, f"client.{ROOT}")]
+    unobserved = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
+    regions = [region.name for region in plan.regions if region.name not in unobserved]
+    violations, gaps = [], _secret_gaps(tls)
+    for region in regions:
+        # The operator takes the CA from a ConfigMap.
+        mounts_ca = any(file.ca_bundle for file in tls.files if file.region == region)
+        unread = gap_findings((gap for gap in tls.gaps if gap.region == region), "files")
+        for secret, default_names in zip(secret_names(database, tls.secrets, region), expected, strict=True):
+            entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
+            location = f"Secret {database.namespace(region)}/{secret} of {region}"
+            of_type_tls = default_names[1] not in entries and entries.keys() & TLS_PAIR
+            names = (CA_ENTRY, *TLS_PAIR) if of_type_tls else default_names
+            missing = [name for name in (names[1:] if mounts_ca or unread else names) if name not in entries]
+            gaps += [] if mounts_ca or CA_ENTRY in entries else unread
+            if not entries:
+                violations.append(Finding(location, "to exist", "not found"))
+            elif missing:
+                violations.append(Finding(location, f"entries {format_list(names)}", f"{format_list(missing)} missing"))
+            elif not _is_key_pair(entries[names[1]], entries[names[2]]):
+                violations.append(Finding(location, "a matching key pair", f"{names[2]} does not match {names[1]}"))
+    return conclude(
+        expected="each region has a CA certificate, and Secrets with the node's and the root client's key pairs",
+        examined=2 * len(regions),
+        what="Secrets",
+        measured=format_groups((entry.secret, entry.entry) for entry in _planned_entries(plan, tls)),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+@requirement("SEC-TLS-010")
+def test_key_file_modes(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-010: verify that only their owner can access mounted private keys."""
+    keys = [file for file in tls.files if file.private_key]
+    return conclude(
+        expected="mounted keys grant no permission to group or others, except group read if root owns them",
+        examined=len(keys),
+        what="mounted keys",
+        measured=format_counts(f"mode {file.mode:04o}" for file in keys),
+        violations=[
+            Finding(
+                f"{file.region}/{file.pod}: {file.path}",
+                "mode 0400 or 0600",
+                f"{file.mode:04o}, owner {file.owner}",
+            )
+            for file in keys
+            if file.mode & GROUP_AND_OTHERS & ~(GROUP_READ if file.owner == 0 else 0)
+        ],
+        gaps=[
+            *gap_findings(tls.gaps, "files"),
+            *missing_region_gaps(plan, {file.region for file in keys}, "mounted keys"),
+        ],
+    )
+
+
+@requirement("SEC-TLS-011")
+def test_root_key_is_not_mounted(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-011: verify that the root client key is not mounted in database pods."""
+    database = database_of(plan)
+    root_keys = {
+        certificate.key
+        for entry in tls.secrets
+        for certificate in entry.certificates
+        if not certificate.is_ca and (certificate.subject == ROOT or entry.secret == database.client_secret)
+    }
+    keys = [file for file in tls.files if file.private_key]
+    violations = [
+        Finding(f"{file.region}/{file.pod}: {file.path}", "no root client key", "the root client key")
+        for file in keys
+        if file.key in root_keys or file.path.endswith(f"/client.{ROOT}.key")
+    ]
+    identified = {certificate.key for _, certificate in _all_certificates(tls)}
+    return conclude(
+        expected="the root client key is not mounted in database pods",
+        examined=len(keys),
+        what="mounted keys",
+        measured=format_values(file.path for file in keys),
+        violations=violations,
+        gaps=[
+            *_secret_gaps(tls),
+            *gap_findings(tls.gaps, "files"),
+            *missing_region_gaps(plan, {file.region for file in keys}, "mounted keys"),
+            *(
+                Finding(f"{file.region}/{file.pod}: {file.path}", "a key of a known certificate", "unidentified key")
+                for file in keys
+                if not root_keys and file.key not in identified
+            ),
+        ],
+        cause="the node Secret was created from the entire certificate directory" if violations else None,
+    )
+
+
+@requirement("SEC-TLS-012")
+def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-012: verify that every certificate is valid and not about to expire."""
+    budget = plan.budgets.certificate
+    renewed = {leaf.fingerprint for entry in tls.secrets if entry.renewed for leaf in entry.certificates[:1]}
+    violations: dict[str, Finding] = {}
+    certificates = list(_all_certificates(tls))
+    for location, certificate in certificates:
+        min_validity = _min_validity(certificate, budget, renewed=certificate.fingerprint in renewed)
+        if certificate.not_before > tls.at:
+            observed = f"not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
+        elif certificate.not_after < tls.at:
+            observed = f"expired at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
+        elif certificate.not_after < tls.at + min_validity:
+            observed = f"expires at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
+        else:
+            continue
+        expected = f"valid until {tls.at + min_validity:%Y-%m-%d}"
+        violations.setdefault(
+            certificate.fingerprint, Finding(f"{location} ({certificate.subject})", expected, observed)
+        )
+    regions = {entry.region for entry in tls.secrets if entry.certificates}
+    earliest_expiry = min((certificate.not_after for _, certificate in certificates), default=tls.at)
+    return conclude(
+        expected=f"every certificate is valid now and for {budget.days} days, or is not overdue for renewal",
+        examined=len({certificate.fingerprint for _, certificate in certificates}),
+        measured=f"earliest expiry {earliest_expiry:%Y-%m-%d}",
+        what="certificates",
+        violations=violations.values(),
+        gaps=[
+            *gap_findings(tls.gaps, "secrets", "other_secrets", "presented", "files"),
+            *missing_region_gaps(plan, regions, "its certificates"),
+        ],
+    )
+
+
+def _min_validity(certificate: Certificate, budget: timedelta, *, renewed: bool) -> timedelta:
+    lifetime = certificate.not_after - certificate.not_before
+    if certificate.is_ca:
+        return budget
+    if lifetime < budget:
+        return lifetime * SHORT_LIVED_MARGIN
+    return min(budget, lifetime * RENEWED_MARGIN) if renewed else budget
+
+
+def _exclusive_names(plan: Plan, tls: Tls, region: str, other: str) -> list[str]:
+    """Return the names of a region's pods and public Service, except those that the `other` region has too."""
+    database, listed = database_of(plan), sorted({(handshake.region, handshake.pod) for handshake in tls.presented})
+    pods = [member.pod for member in planned_members(plan, listed) if member.region == region]
+
+    def names(at: str) -> Iterator[str]:
+        yield from (name for pod in pods for name in database.pod_aliases(at, pod, at))
+        zones = (database.zone(at), f"{database.namespace(at)}.svc", database.namespace(at))
+        yield from (f"{database.public_service}.{zone}" for zone in zones)
+
+    shared = set(names(other))
+    return [name for name in names(region) if name not in shared]
+
+
+def _node_certificates(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Certificate]]:
+    """Yield (location, region, certificate) from the Secrets, then any different certificate served on an SQL port."""
+    database = database_of(plan)
+    known = set()
+    for entry in tls.secrets:
+        if _is_node_certificate(database, tls, entry) and entry.certificates:
+            known.add((entry.region, entry.certificates[0].fingerprint))
+            yield _describe_entry(entry), entry.region, entry.certificates[0]
+    for handshake in tls.presented:
+        if handshake.port is DatabasePort.SQL and handshake.chain:
+            served = (handshake.region, handshake.chain[0].fingerprint)
+            if served not in known:
+                known.add(served)
+                yield f"certificate served by {handshake.region}/{handshake.pod}", handshake.region, handshake.chain[0]
+
+
+def _is_node_certificate(database: DatabasePlan, tls: Tls, entry: SecretEntry) -> bool:
+    node_secret, _ = secret_names(database, tls.secrets, entry.region)
+    return entry.secret == node_secret and entry.entry in (f"{NODE}.crt", TLS_PAIR[0])
+
+
+def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
+    return missing_region_gaps(plan, {region for _, region, _ in _node_certificates(plan, tls)}, "its node certificate")
+
+
+def _all_certificates(tls: Tls) -> Iterator[tuple[str, Certificate]]:
+    for entry in tls.secrets:
+        yield from ((_describe_entry(entry), certificate) for certificate in entry.certificates)
+    for handshake in tls.presented:
+        yield from (
+            (f"certificate served by {handshake.region}/{handshake.pod}", certificate)
+            for certificate in handshake.chain
+        )
+    yield from ((f"{file.region}/{file.pod}: {file.path}", ca) for file in tls.files for ca in file.ca_bundle)
+    yield from (("the planned CA", certificate) for certificate in tls.trusted_cas)
+
+
+def _planned_entries(plan: Plan, tls: Tls) -> Iterator[SecretEntry]:
+    database = database_of(plan)
+    return (entry for entry in tls.secrets if entry.secret in secret_names(database, tls.secrets, entry.region))
+
+
+def _is_key_pair(certificate: SecretEntry, key: SecretEntry) -> bool:
+    return key.private_key in {leaf.key for leaf in certificate.certificates[:1]}
+
+
+def _secret_gaps(tls: Tls) -> list[Finding]:
+    return gap_findings(tls.gaps, "secrets")
+
+
+def _describe_entry(entry: SecretEntry) -> str:
+    return f"Secret {entry.namespace}/{entry.secret} of {entry.region}, {entry.entry}"

@@ -1,56 +1,638 @@
-"""Check node-to-node connectivity, kernel settings, node capacity and clock offsets."""
+"""Verify node connectivity, port exposure, kernel settings, capacity and clock offsets (NET-UNDR).
 
-import pytest
+A refused connection shows that a port is unfiltered. That passes between nodes, where other requirements cover the
+listener, and fails from the internet. A timeout from the internet counts only if a control probe reached the address.
+"""
 
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address
+from itertools import combinations
+from operator import itemgetter
+from statistics import median
+from typing import TypeAlias
+
+from meshproof import requirement
+from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
 from meshproof.analysis.underlay.nodes import (
-    judge_allocatable_resources,
-    judge_clocks,
-    judge_cluster_ports,
-    judge_kernel_settings,
-    judge_mesh_ports,
-    judge_node_pings,
-    judge_private_paths,
-    judge_reflector_ports,
+    PRIVATE_CIDRS,
+    UNFILTERED,
+    confirmed_public_addresses,
+)
+from meshproof.analysis.underlay.ports import PORTS, PortProbeSpec, plan_port_probes, skip_mesh_ports
+from meshproof.model.cidr import covers
+from meshproof.model.facts import (
+    ClockOffset,
+    CloudNetworks,
+    ExternalPortProbe,
+    Inventory,
+    KernelSetting,
+    MeshConfiguration,
+    Node,
+    Pod,
+    PortRole,
+    ProbeOutcome,
+    ProbeProtocol,
+    ProbeScope,
+    ReachabilityMatrix,
+    Routing,
+    Traceroute,
+    Underlay,
+)
+from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
+from meshproof.model.fleet import VantageKind
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
+from meshproof.model.measurements import format_counts, format_durations, format_groups, format_values
+from meshproof.model.plan import DatabasePlan, Plan
+from meshproof.model.sampling import NodePair, NodeSample, coverage_note, group_pairs, required_pairs
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
+
+IP_FORWARD = "net.ipv4.ip_forward"
+BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
+
+CLUSTER_PORT_ROLES = (PortRole.KUBELET, PortRole.API_SERVER, PortRole.ETCD, PortRole.TYPHA, PortRole.HEALTH)
+
+PROBE_LABEL = ("meshproof/owned", "true")
+MEBIBYTE = 1 << 20
+NODE_POOL_LABELS = (
+    "eks.amazonaws.com/nodegroup",
+    "alpha.eksctl.io/nodegroup-name",
+    "cloud.google.com/gke-nodepool",
+    "kubernetes.azure.com/agentpool",
+    "node.kubernetes.io/instance-type",
 )
 
 
-@pytest.mark.requirement("NET-UNDR-006")
-def test_nodes_ping_across_regions(plan, facts, require):
-    require(judge_node_pings(plan, facts.inventory, facts.reachability))
+@requirement("NET-UNDR-006")
+def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachability: ReachabilityMatrix) -> Verdict:
+    """Verify that nodes of different regions can ping each other's private address (NET-UNDR-006)."""
+    endpoints = reachability.endpoints
+    healthy = {agent.endpoint for agent in reachability.agents if agent.loopback_ok and not agent.error}
+    pings: dict[tuple[NodeKey, NodeKey], tuple[ProbeOutcome, str]] = {}
+    for probe in reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP):
+        source, target = endpoints[probe.source], endpoints[probe.target]
+        # Only the source agent must be healthy: the target's kernel sends the echo reply.
+        outcome = probe.outcome
+        if outcome is not ProbeOutcome.OPEN and probe.source not in healthy:
+            outcome = ProbeOutcome.INCONCLUSIVE
+        pings[(source.region, source.node), (target.region, target.node)] = outcome, probe.detail
+    nodes = [(node.region, node.name) for node in planned_nodes(plan, inventory)]
+    pairs = required_pairs(reachability.node_sample, nodes, nodes, pings)
+    results = {(a, b): pings.get((a, b)) for a, b in pairs if a[0] != b[0]}
+    failed = [
+        (source, (target, result[0]))
+        for (source, target), result in results.items()
+        if result is not None and result[0] not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
+    ]
+    return conclude(
+        expected="every node replies to pings from every node of the other regions at its private address",
+        examined=sum(result is not None for result in results.values()),
+        what=f"ordered cross-region node pairs{coverage_note(results)}",
+        measured=format_durations(reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP).rtt, "RTT"),
+        violations=[
+            Finding(
+                f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
+                "an ICMP echo reply",
+                OUTCOME_TEXT[outcome],
+                "a route, peering or security group blocks traffic between the VPCs, or the node is down",
+            )
+            for sources, targets, outcome in _group_failures(failed, reachability.node_sample, results)
+        ],
+        gaps=[
+            *gap_findings([*inventory.gaps, *reachability.gaps]),
+            *_pair_gaps(results, inventory, "a conclusive ping"),
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-007")
-def test_paths_between_regions_are_private(plan, facts, require):
-    require(judge_private_paths(plan, facts.underlay))
+@requirement("NET-UNDR-007")
+def test_paths_between_regions_are_private(plan: Plan, underlay: Underlay) -> Verdict:
+    """Verify that no traceroute between regions has a public hop (NET-UNDR-007)."""
+    by_pair: defaultdict[tuple[str, str], list[Traceroute]] = defaultdict(list)
+    for trace in underlay.traces:
+        by_pair[trace.source.region, trace.target.region].append(trace)
+    pairs = [(a.name, b.name) for a, b in plan.ordered_pairs()]
+    public: dict[tuple[str, str], dict[IPv4Address, Traceroute]] = defaultdict(dict)
+    for pair in pairs:
+        for trace in by_pair[pair]:
+            for hop in trace.hops:
+                if hop is not None and not is_private(hop, plan):
+                    public[pair].setdefault(hop, trace)
+    traced = {((t.source.region, t.source.node), (t.target.region, t.target.node)) for t in underlay.traces}
+    return conclude(
+        expected="no responding hop between two regions has a public address",
+        examined=sum(trace.reached for pair in pairs for trace in by_pair[pair]),
+        what=f"cross-region traceroutes{coverage_note(traced)}",
+        measured=format_values((hop for trace in underlay.traces for hop in trace.hops), "hops"),
+        violations=[
+            Finding(
+                f"{a} -> {b}",
+                "only private hops",
+                f"public hop {format_list(hops)} (path {_format_trace(next(iter(hops.values())))})",
+                "the route to the remote VPC targets a gateway instead of the peering",
+            )
+            for (a, b), hops in public.items()
+        ],
+        gaps=[
+            *_missing_traces(pairs, by_pair),
+            *gap_findings(underlay.gaps, "traces"),
+        ],
+    )
 
 
-@pytest.mark.needs("bgp")
-@pytest.mark.requirement("NET-UNDR-009")
-def test_bgp_port_is_unfiltered(plan, facts, require):
-    require(judge_reflector_ports(plan, facts.inventory, facts.configuration, facts.routing, facts.underlay))
+def is_private(address: IPv4Address, plan: Plan) -> bool:
+    """Return whether an address is in a planned VPC or node CIDR, or is not routed on the internet."""
+    return covers((*plan.underlay_cidrs, *PRIVATE_CIDRS), address)
 
 
-@pytest.mark.requirement("NET-UNDR-011")
-def test_mesh_control_plane_port_is_unfiltered(plan, facts, require):
-    require(judge_mesh_ports(plan, facts.inventory, facts.underlay))
+def _missing_traces(
+    pairs: Iterable[tuple[str, str]], by_pair: Mapping[tuple[str, str], Sequence[Traceroute]]
+) -> Iterable[Finding]:
+    for a, b in pairs:
+        traces = by_pair.get((a, b), ())
+        if not any(trace.reached for trace in traces):
+            observed = _format_trace(traces[0]) if traces else "not probed"
+            yield Finding(f"{a} -> {b}", "a complete traceroute", observed)
 
 
-@pytest.mark.may_need("node-shell")
-@pytest.mark.requirement("NET-UNDR-017")
-def test_ip_forwarding_is_persistent(plan, facts, require):
-    require(judge_kernel_settings(plan, facts.inventory, facts.underlay))
+def _format_trace(trace: Traceroute) -> str:
+    hops = ", ".join("?" if hop is None else str(hop) for hop in trace.hops) or "no hop replied"
+    return hops if trace.reached else f"{hops}, and no reply from {trace.target.address}"
 
 
-@pytest.mark.requirement("NET-UNDR-018")
-def test_intra_cluster_ports_are_unfiltered(plan, facts, require):
-    require(judge_cluster_ports(plan, facts.inventory, facts.underlay))
+@requirement("NET-UNDR-009", needs=["bgp"])
+def test_bgp_port_is_unfiltered(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing, underlay: Underlay
+) -> Verdict:
+    """Verify that TCP 179 is unfiltered between route reflectors of different regions (NET-UNDR-009)."""
+    md5_regions = {peering.region for peering in configuration.peerings if peering.authenticated}
+    established = {
+        (session.region, session.node, session.peer_address) for session in routing.sessions if session.established
+    }
+    reflector_nodes = {
+        (node.region, node.name) for region in plan.regions for node in list_border_nodes(plan, inventory, region.name)
+    }
+    non_peer_outcomes: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
+    for probe in underlay.port_probes:
+        if probe.role is PortRole.BGP and (probe.source.region, probe.source.node) not in reflector_nodes:
+            non_peer_outcomes[probe.source.region, probe.target.address].append(probe.outcome)
+
+    # With TCP MD5 (RFC 2385), the kernel drops the probe's unsigned SYN if it comes from a peer's address. Probes from
+    # non-peers decide then. Session state is the last resort, because an established connection can outlive a rule.
+    def amend(spec: PortProbeSpec, outcome: ProbeOutcome) -> ProbeOutcome:
+        source, target = spec.source, spec.target
+        if outcome is ProbeOutcome.DROPPED and configuration.gaps:
+            return ProbeOutcome.INCONCLUSIVE  # the session may use TCP MD5
+        if outcome is not ProbeOutcome.DROPPED or not md5_regions & {source.region, target.region}:
+            return outcome
+        if others := non_peer_outcomes[source.region, target.address]:
+            return ProbeOutcome.OPEN if UNFILTERED & set(others) else outcome
+        session = (source.region, source.node, target.address), (target.region, target.node, source.address)
+        return ProbeOutcome.OPEN if established & set(session) else ProbeOutcome.INCONCLUSIVE
+
+    return _judge_port_probes(
+        plan,
+        inventory,
+        underlay,
+        (PortRole.BGP,),
+        sources=reflector_nodes,
+        amend=amend,
+        expected="the BGP port is not filtered between route reflectors of different regions",
+        what="cross-region connections between route reflectors",
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-019")
-def test_nodes_have_capacity_for_database(plan, facts, require):
-    require(judge_allocatable_resources(plan, facts.inventory))
+@requirement("NET-UNDR-011")
+def test_mesh_control_plane_port_is_unfiltered(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
+    """Verify that the mesh control plane port of remote regions is unfiltered for every node (NET-UNDR-011)."""
+    port_plan = plan_port_probes(plan, inventory)
+    return skip_mesh_ports(plan, port_plan) or _judge_port_probes(
+        plan,
+        inventory,
+        underlay,
+        (PortRole.MESH_CONTROL_PLANE,),
+        expected="the mesh's control-plane port is not filtered between any node and the other regions",
+        what="connections to remote mesh control planes",
+        extra_gaps=port_plan.gaps,
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-020")
-def test_clock_offsets_are_within_budget(plan, facts, require):
-    require(judge_clocks(plan, facts.inventory, facts.underlay))
+@requirement("NET-UNDR-018")
+def test_intra_cluster_ports_are_unfiltered(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
+    """Verify that Kubernetes and CNI ports are unfiltered within each cluster (NET-UNDR-018)."""
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
+        return not_applicable("ports are open between the nodes of a cluster", "every cluster has only one node")
+    return _judge_port_probes(
+        plan,
+        inventory,
+        underlay,
+        CLUSTER_PORT_ROLES,
+        expected="kubelet, API server, etcd and CNI ports are not filtered within a cluster",
+        what="intra-cluster node connections",
+    )
+
+
+def _judge_port_probes(
+    plan: Plan,
+    inventory: Inventory,
+    underlay: Underlay,
+    roles: Collection[PortRole],
+    *,
+    sources: Collection[NodeKey] | None = None,
+    expected: str,
+    what: str,
+    extra_gaps: Iterable[Finding] = (),
+    amend: Callable[[PortProbeSpec, ProbeOutcome], ProbeOutcome] = lambda _spec, outcome: outcome,
+) -> Verdict:
+    """Judge the port probes of `roles` from `sources`, by default all nodes. `amend` can correct an outcome."""
+    observed = {
+        (probe.source.address, probe.target.address, probe.role, probe.port): (probe.outcome, probe.detail)
+        for probe in underlay.port_probes
+        if probe.role in roles
+    }
+    probed: defaultdict[PortRole, set[NodePair]] = defaultdict(set)
+    for probe in underlay.port_probes:
+        probed[probe.role].add(((probe.source.region, probe.source.node), (probe.target.region, probe.target.node)))
+    specs = (
+        spec
+        for each in plan_port_probes(plan, inventory).connections
+        if each.role in roles
+        for spec in each.probe_specs(
+            required_pairs(underlay.node_sample, list(each.sources), list(each.targets), probed[each.role])
+        )
+        if sources is None or (spec.source.region, spec.source.node) in sources
+    )
+    results: dict[tuple[NodeKey, NodeKey, str], tuple[ProbeOutcome, str] | None] = {}
+    for spec in specs:
+        source, target = spec.source, spec.target
+        key = (source.region, source.node), (target.region, target.node), f"{spec.role.value}, {spec.port}"
+        result = observed.get((source.address, target.address, spec.role, spec.port))
+        results[key] = None if result is None else (amend(spec, result[0]), result[1])
+    failed: defaultdict[str, list[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]]] = defaultdict(list)
+    for (start, end, port), result in results.items():
+        if result is not None and result[0] not in UNFILTERED and result[0] is not ProbeOutcome.INCONCLUSIVE:
+            failed[port].append((start, (end, result[0])))
+    undecided = {
+        (a, b): result
+        for (a, b, _port), result in results.items()
+        if not result or result[0] is ProbeOutcome.INCONCLUSIVE
+    }
+    refused = sum(result is not None and result[0] is ProbeOutcome.REFUSED for result in results.values())
+    return conclude(
+        expected=expected,
+        examined=sum(result is not None for result in results.values()),
+        what=what + (coverage_note({(a, b) for a, b, _ in results}) if underlay.node_sample else ""),
+        measured=format_groups((port, result[0].value) for (_, _, port), result in results.items() if result),
+        violations=[
+            Finding(
+                f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)} ({port})",
+                "an unfiltered port",
+                OUTCOME_TEXT[outcome],
+                "a security group or host firewall blocks the port",
+            )
+            for port, failures in failed.items()
+            for sources, targets, outcome in _group_failures(
+                failures, underlay.node_sample, ((a, b) for a, b, other in results if other == port)
+            )
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *extra_gaps,
+            *_pair_gaps(undecided, inventory, "a connection attempt"),
+            *(gap_findings(underlay.gaps) if not underlay.port_probes else ()),
+        ],
+        warnings=[f"{refused} of the connections were refused: unfiltered port, but no listener"] if refused else (),
+    )
+
+
+PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
+"""The outcome and error detail of a probe; None if it did not run."""
+
+
+def _group_failures(
+    failed: Iterable[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]],
+    sample: NodeSample | None,
+    probed: Iterable[NodePair],
+) -> Iterator[tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome]]:
+    """Group failed probes into (sources, targets, outcome)."""
+    if sample:
+        failures, pairs = list(failed), list(probed)
+        for outcome in dict.fromkeys(outcome for _, (_, outcome) in failures):
+            alike = ((source, target) for source, (target, other) in failures if other is outcome)
+            yield from ((*ends, outcome) for ends in group_pairs(sample, alike, pairs, itemgetter(0)))
+        return
+    for sources, group in group_by_location(failed):
+        for outcome in dict.fromkeys(outcome for _target, outcome in group):
+            yield sources, [target for target, other in group if other is outcome], outcome
+
+
+def _pair_gaps(
+    results: Mapping[tuple[NodeKey, NodeKey], PairResult], inventory: Inventory, expected: str
+) -> Iterator[Finding]:
+    """Yield gaps for node pairs whose probe is missing or inconclusive."""
+    missing: dict[tuple[NodeKey, NodeKey], str] = {}
+    for pair, result in results.items():
+        if result is None:
+            missing[pair] = "not probed"
+        elif result[0] is ProbeOutcome.INCONCLUSIVE:
+            missing[pair] = result[1] or "inconclusive probe"
+    for sources, targets in group_by_location(missing):
+        reason = next(missing[source, target] for source in sorted(sources) for target in targets)
+        yield Finding(f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}", expected, reason)
+
+
+@requirement("NET-UNDR-012", may_need=["node-shell"])
+def test_administrator_reaches_ssh_and_api(plan: Plan, underlay: Underlay) -> Verdict:
+    """Verify that an administrator can connect to SSH and the Kubernetes API in every region (NET-UNDR-012)."""
+    services = {PortRole.SSH: "SSH", PortRole.API_SERVER: "the Kubernetes API"}
+    if not any(first <= port <= last for first, last in plan.underlay.open_ports for port in PORTS[PortRole.SSH]):
+        del services[PortRole.SSH]
+    probes = [probe for probe in underlay.outside if probe.vantage is VantageKind.ADMIN and probe.role in services]
+    conclusive = {(probe.region, probe.role) for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE}
+    reasons = {(probe.region, probe.role): probe.detail for probe in probes}
+    not_probed = "not probed" if probes else "no probe ran from an administrator's host"
+    no_ssh = "not probed: needs the ssh section or nodes with public addresses"
+    return conclude(
+        expected=f"an administrator can connect to {format_list(services.values())} in every region",
+        examined=len(probes),
+        what="administrator connections",
+        measured=format_counts(f"{probe.role.value} {probe.outcome.value}" for probe in probes),
+        violations=[
+            Finding(
+                f"{services[probe.role]} of {_target_name(probe)} ({probe.address}:{probe.port})",
+                "an open port",
+                OUTCOME_TEXT[probe.outcome],
+                "the port has no listener"
+                if probe.outcome is ProbeOutcome.REFUSED
+                else "a security group does not allow the administrator's address, or the return route is missing",
+            )
+            for probe in probes
+            if probe.outcome not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
+        ],
+        gaps=[
+            Finding(
+                f"{region.name}: {name}",
+                "a probe from an administrator's host",
+                reasons.get((region.name, role), no_ssh if probes and role is PortRole.SSH else not_probed),
+            )
+            for region in plan.regions
+            for role, name in services.items()
+            if (region.name, role) not in conclusive
+        ],
+    )
+
+
+@requirement("NET-UNDR-014", needs=["outside"])
+def test_internal_ports_are_closed_to_internet(underlay: Underlay, networks: CloudNetworks) -> Verdict:
+    """Verify that internal TCP ports do not respond to the internet (NET-UNDR-014)."""
+    expected = "tunnel, BGP, etcd and database ports are closed to the internet"
+    probes = [probe for probe in underlay.outside if probe.vantage is VantageKind.INTERNET]
+    reached = confirmed_public_addresses(underlay)
+    probed = {probe.region for probe in probes}
+    open_ports: dict[tuple[NodeKey, tuple[str, ProbeOutcome]], None] = {}
+    unconfirmed: dict[str, ExternalPortProbe] = {}
+    for probe in probes:
+        if probe.outcome in UNFILTERED:
+            open_ports[(probe.region, probe.node), (f"{probe.role.value}, {probe.port}", probe.outcome)] = None
+        elif probe.outcome is ProbeOutcome.INCONCLUSIVE or probe.address not in reached:
+            unconfirmed.setdefault(probe.address, probe)
+    if not probes and networks.instances and all(instance.public_address is None for instance in networks.instances):
+        return conclude(
+            expected=expected,
+            examined=len(networks.instances),
+            what="instances",
+            gaps=gap_findings(networks.gaps),
+            measured="no node has a public address",
+        )
+    return conclude(
+        expected=expected,
+        examined=len(probes),
+        what="connection attempts from the internet",
+        measured=format_values((probe.port for probe in probes), "filtered ports", limit=12),
+        violations=[
+            Finding(
+                f"{format_list(sorted(map(qualify_name, nodes)))}: {port}",
+                "closed to the internet",
+                "open" if outcome is ProbeOutcome.OPEN else "unfiltered, but no listener",
+                "a security group allows this port from the internet",
+            )
+            for nodes, group in group_by_location(open_ports)
+            for port, outcome in group
+        ],
+        gaps=[
+            *(
+                Finding(
+                    f"{_target_name(probe)} ({address})",
+                    "a public address confirmed by an administrator's connection",
+                    probe.detail if probe.outcome is ProbeOutcome.INCONCLUSIVE else "no control response",
+                )
+                for address, probe in unconfirmed.items()
+            ),
+            *(() if probes else [Finding("the internet", "port probes", _unprobed_reason(underlay))]),
+            *gap_findings(gap for gap in underlay.gaps if gap.concerns("outside") or gap.region not in {"", *probed}),
+        ],
+    )
+
+
+def _unprobed_reason(underlay: Underlay) -> str:
+    if VantageKind.INTERNET in underlay.vantages:
+        return "no node has a known public address"
+    return next((gap.error for gap in underlay.gaps if not gap.region), "no vantage point")
+
+
+def _target_name(probe: ExternalPortProbe) -> str:
+    return qualify_name((probe.region, probe.node)) if probe.node else probe.region
+
+
+@requirement("NET-UNDR-017", may_need=["node-shell"])
+def test_ip_forwarding_is_persistent(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
+    """Verify that IP forwarding and bridge netfilter are enabled and persist across reboots (NET-UNDR-017)."""
+    settings = {(setting.region, setting.node, setting.name): setting for setting in underlay.settings}
+    violations: list[tuple[NodeKey, tuple[str, str, str]]] = []
+    gaps = gap_findings(inventory.gaps)
+    unreadable: list[NodeKey] = []
+    examined = 0
+    for node in planned_nodes(plan, inventory):
+        key = (node.region, node.name)
+        forward = settings.get((*key, IP_FORWARD))
+        if forward is None:
+            gaps.append(node_gap(node, "its kernel settings", underlay.gaps))
+            continue
+        examined += 1
+        violations += (
+            (key, deviation) for deviation in _sysctl_deviations(forward, settings.get((*key, BRIDGE_FILTER)))
+        )
+        if not forward.persistence_known:
+            unreadable.append(key)
+    if unreadable:
+        gaps.append(
+            Finding(
+                describe_nodes(unreadable, inventory),
+                "the boot-time sysctl configuration",
+                "sysctl files could not be read (needs the ssh section)",
+            )
+        )
+    return conclude(
+        expected="IP forwarding is enabled on every node and persists across reboots",
+        examined=examined,
+        what="nodes",
+        measured=format_groups((setting.name, setting.value) for setting in underlay.settings),
+        violations=[
+            Finding(
+                f"{describe_nodes(nodes, inventory)}: {name}",
+                required,
+                observed,
+                "a runtime change or an OS image default",
+            )
+            for nodes, group in group_by_location(violations)
+            for name, required, observed in group
+        ],
+        gaps=gaps,
+    )
+
+
+def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterator[tuple[str, str, str]]:
+    """Yield (sysctl, expected, observed). br_netfilter may be absent: Calico and Cilium use no bridge."""
+    if forward.value != "1":
+        yield IP_FORWARD, "1", forward.value or "absent"
+    if forward.persistence_known and forward.persistent != "1":
+        observed = "not set at boot" if forward.persistent is None else f"set to {forward.persistent} at boot"
+        yield IP_FORWARD, "1 after a reboot", observed
+    if bridge is not None and bridge.value not in ("", "1"):
+        yield BRIDGE_FILTER, "1, or br_netfilter not loaded", bridge.value
+    if bridge is not None and bridge.persistence_known and bridge.persistent not in (None, "1"):
+        yield BRIDGE_FILTER, "1 after a reboot", f"set to {bridge.persistent} at boot"
+
+
+@requirement("NET-UNDR-019")
+def test_nodes_have_capacity_for_database(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that every schedulable node has allocatable capacity for a database pod (NET-UNDR-019)."""
+    expected = (
+        "every schedulable node of the database's node pools has enough unrequested CPU and memory for a database pod"
+    )
+    database = plan.database
+    if database is None or (database.cpu is None and database.memory is None):
+        return not_tested(expected, "needs database.cpu or database.memory", opt_in=True)
+    pods_by_node: defaultdict[NodeKey, list[Pod]] = defaultdict(list)
+    for pod in inventory.pods:
+        if pod.node and PROBE_LABEL not in pod.labels and not _is_database(pod, database):
+            pods_by_node[pod.region, pod.node].append(pod)
+    violations: list[tuple[NodeKey, tuple[str, str]]] = []
+    gaps = gap_findings(inventory.gaps)
+    free_cpu, free_memory = [], []
+    for node in _database_nodes(planned_nodes(plan, inventory), inventory, database):
+        if node.cpu is None or node.memory is None:
+            gaps.append(node_gap(node, "its allocatable resources", inventory.gaps))
+            continue
+        pods = pods_by_node[node.region, node.name]
+        cpu, memory = node.cpu - sum(pod.cpu for pod in pods), node.memory - sum(pod.memory for pod in pods)
+        free_cpu.append(cpu)
+        free_memory.append(memory)
+        if (shortage := _shortage(database, cpu, memory)) is not None:
+            violations.append(((node.region, node.name), shortage))
+    return conclude(
+        expected=expected,
+        examined=len(free_cpu),
+        what="schedulable nodes",
+        measured=f"at least {min(free_cpu, default=0)}m CPU and {min(free_memory, default=0) // 2**20} MiB free",
+        violations=[
+            Finding(
+                describe_nodes(nodes, inventory),
+                required,
+                available,
+                "the nodes are too small for the database's resource requests, so its pods stay Pending",
+            )
+            for nodes, group in group_by_location(violations)
+            for required, available in group
+        ],
+        gaps=gaps,
+    )
+
+
+def _database_nodes(nodes: Sequence[Node], inventory: Inventory, database: DatabasePlan) -> Iterator[Node]:
+    """Yield the schedulable nodes or, where the database runs in labeled node pools, only the nodes of those pools."""
+    hosts = {(pod.region, pod.node) for pod in inventory.pods if _is_database(pod, database)}
+    pools: defaultdict[str, set[str]] = defaultdict(set)
+    for node in nodes:
+        if (node.region, node.name) in hosts:
+            pools[node.region].add(_node_pool(node))
+    for node in nodes:
+        pool, used = _node_pool(node), pools[node.region]
+        tolerated = pool and (node.region, node.name) in hosts  # dedicated pools have a taint
+        if tolerated or (node.schedulable and (pool in used or not used)):
+            yield node
+
+
+def _node_pool(node: Node) -> str:
+    return next(filter(None, map(node.label, NODE_POOL_LABELS)), "")
+
+
+def _is_database(pod: Pod, database: DatabasePlan) -> bool:
+    return pod.namespace == database.namespace(pod.region) and pod.name.startswith(f"{database.service}-")
+
+
+def _shortage(database: DatabasePlan, cpu: int, memory: int) -> tuple[str, str] | None:
+    """Return (expected, observed) if the available millicores or bytes are insufficient."""
+    if database.cpu is not None and cpu < database.cpu:
+        return f"{database.cpu}m CPU available", f"{max(0, cpu)}m CPU available"
+    if database.memory is not None and memory < database.memory:
+        return f"{database.memory // MEBIBYTE} MiB available", f"{max(0, memory) // MEBIBYTE} MiB available"
+    return None
+
+
+@requirement("NET-UNDR-020")
+def test_clock_offsets_are_within_budget(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
+    """Verify that the clocks of any two nodes differ by less than the budget (NET-UNDR-020)."""
+    budget = plan.budgets.clock_offset.total_seconds()
+    by_node = {(clock.region, clock.node): clock for clock in underlay.clocks}
+    nodes = planned_nodes(plan, inventory)
+    clocks = [by_node[node.region, node.name] for node in nodes if (node.region, node.name) in by_node]
+    median_offset = median(clock.offset for clock in clocks) if clocks else 0.0
+    skewed: dict[NodeKey, ClockOffset] = {}
+    uncertain: dict[NodeKey, ClockOffset] = {}
+    max_offset = 0.0
+    for a, b in combinations(clocks, 2):
+        offset, uncertainty = abs(a.offset - b.offset), a.uncertainty + b.uncertainty
+        max_offset = max(max_offset, offset + uncertainty)
+        if offset + uncertainty < budget:
+            continue
+        if offset - uncertainty >= budget:
+            outlier = max(a, b, key=lambda clock: abs(clock.offset - median_offset))
+            skewed[outlier.region, outlier.node] = outlier
+        else:
+            less_precise = max(a, b, key=lambda clock: clock.uncertainty)
+            uncertain[less_precise.region, less_precise.node] = less_precise
+    limit = f"{budget * 1000:g} ms"
+    return conclude(
+        expected=f"the clocks of any two nodes differ by less than {limit}",
+        examined=len(clocks),
+        measured=f"offset at most {max_offset * 1000:.0f} ms, budget {limit}",
+        what="node clocks",
+        violations=[
+            Finding(
+                qualify_name(key),
+                f"less than {limit} from every other node",
+                f"{_format_offset(clock.offset - median_offset)} the "
+                f"median (uncertainty {clock.uncertainty * 1000:.0f} ms)",
+                "NTP is not running on the node, or uses a different time source",
+            )
+            for key, clock in skewed.items()
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *(
+                Finding(
+                    qualify_name(key), "a conclusive clock offset", f"uncertainty {clock.uncertainty * 1000:.0f} ms"
+                )
+                for key, clock in uncertain.items()
+            ),
+            *(node_gap(node, "its clock", underlay.gaps) for node in nodes if (node.region, node.name) not in by_node),
+        ],
+    )
+
+
+def _format_offset(seconds: float) -> str:
+    size = f"{abs(seconds):.2f} s" if abs(seconds) >= 1 else f"{abs(seconds) * 1000:.0f} ms"
+    return f"{size} {'ahead of' if seconds > 0 else 'behind'}"

@@ -1,123 +1,371 @@
-"""Check the configuration of VPCs, peerings, route tables and security groups."""
+"""Verify VPCs, peerings, route tables and source/destination checks from cloud facts (NET-UNDR)."""
 
-import pytest
+from __future__ import annotations
 
-from meshproof.analysis.underlay.security_groups.rules import (
-    judge_admin_sources,
-    judge_bgp_rules,
-    judge_custom_rules,
-    judge_intra_cluster_rules,
-    judge_mesh_control_plane_rules,
-    judge_ping_rules,
-    judge_pmtud_rules,
-    judge_rule_exposure,
-    judge_tunnel_rules,
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from ipaddress import IPv4Network, collapse_addresses
+
+from meshproof import requirement
+from meshproof.analysis.routing.expected import natively_routed_cidrs
+from meshproof.analysis.underlay.gateways import (
+    OPAQUE_TARGETS,
+    PathProblem,
+    attachment_problems,
+    default_route,
+    describe_route,
+    trace_egress,
+    trace_to_region,
 )
-from meshproof.analysis.underlay.subnets import scope_to_nodes
-from meshproof.analysis.underlay.vpc import (
-    judge_internet_routes,
-    judge_peering_options,
-    judge_peerings,
-    judge_routes_to_regions,
-    judge_source_dest_check,
-    judge_vpc_count,
+from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
+from meshproof.analysis.underlay.subnets import (
+    AZURE_DEFAULT_BLACKHOLES,
+    cloud_gaps,
+    cluster_subnets,
+    longest_prefix_matches,
+    route_tables,
 )
+from meshproof.model.cidr import covers, overlaps
+from meshproof.model.facts import (
+    Addressing,
+    AddressPool,
+    CloudNetworks,
+    CloudRoute,
+    Instance,
+    PeeringEnd,
+    RouteTable,
+    RouteTarget,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, missing_region_gaps
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import Plan, RegionPlan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+ALWAYS = "always"
+UNENCAPSULATED = "none"
+GLOBAL_VPC = "all regions share one VPC (underlay.global_vpc)"
 
 
-def node_networks(plan, facts):
-    """Return the cloud facts without bastion hosts, excluded nodes and other instances in the node subnets."""
-    return scope_to_nodes(plan, facts.inventory, facts.networks)
+@dataclass
+class _Findings:
+    gaps: list[Finding]
+    violations: list[Finding] = field(default_factory=list)
+
+    def add(self, subject: str, expected: str, problems: Iterable[PathProblem]) -> None:
+        for each in problems:
+            (self.gaps if each.unknown else self.violations).append(
+                Finding(subject, expected, each.observed, each.cause)
+            )
 
 
-def peered_networks(plan, facts):
-    """As `node_networks`. A global VPC has no peerings, so its verdicts must not depend on the inventory."""
-    return facts.networks if plan.underlay.global_vpc else node_networks(plan, facts)
+@requirement("NET-UNDR-001")
+def test_each_region_has_one_vpc(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that each region has exactly one VPC and occurs once in the plan (NET-UNDR-001)."""
+    violations = []
+    for region in plan.regions:
+        cidrs = [vpc.cidr for vpc in networks.networks if vpc.region == region.name]
+        if len(cidrs) > 1:
+            violations.append(
+                Finding(
+                    f"region {region.name}",
+                    "exactly one VPC",
+                    format_list(cidrs, limit=8),
+                    "a leftover or unrelated VPC has the same tags",
+                )
+            )
+        elif not cidrs and networks.networks and not any(gap.region == region.name for gap in networks.gaps):
+            violations.append(Finding(f"region {region.name}", "exactly one VPC", "no VPC"))
+    names = [region.name for region in plan.regions]
+    violations += [
+        Finding(f"region {name}", "to be in the plan once", f"{names.count(name)} times")
+        for name in sorted(set(names))
+        if names.count(name) > 1
+    ]
+    planned = set(names)
+    return conclude(
+        expected=f"each of the {len(names)} regions has exactly one VPC, and the regions are distinct",
+        examined=len(networks.networks),
+        what="VPCs",
+        measured=format_groups((vpc.region, vpc.cidr) for vpc in networks.networks),
+        violations=violations,
+        gaps=gap_findings(networks.gaps, "networks")
+        + missing_region_gaps(plan, _observed_regions(networks), "its VPC"),
+        warnings=[
+            f"VPC {vpc.cidr} is in the unplanned region {vpc.region}"
+            for vpc in networks.networks
+            if vpc.region not in planned
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-001")
-def test_each_region_has_one_vpc(plan, facts, require):
-    require(judge_vpc_count(plan, facts.networks))
+def _observed_regions(networks: CloudNetworks) -> set[str]:
+    return {vpc.region for vpc in networks.networks}
 
 
-@pytest.mark.requirement("NET-UNDR-002")
-def test_node_subnets_route_to_internet(plan, facts, require):
-    require(judge_internet_routes(plan, node_networks(plan, facts)))
+@requirement("NET-UNDR-002")
+def test_node_subnets_route_to_internet(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that every node subnet has a default route to the internet, directly or through NAT (NET-UNDR-002)."""
+    tables, unassociated = route_tables(plan, node_networks)
+    findings = _Findings(cloud_gaps(plan, node_networks, "gateways", "nat_gateways", "instances"), unassociated)
+    # Azure and Google Cloud can apply SNAT on the route to the internet itself.
+    needs_public_address = plan.underlay.cloud not in ("azure", "gcp")
+    for region, table in tables:
+        route = default_route(table)
+        findings.add(
+            f"{region.name}: route table {table.name}",
+            f"{ANYWHERE} to an internet or NAT gateway of {region.name}",
+            trace_egress(node_networks, region.name, route),
+        )
+        if needs_public_address and route and route.target is RouteTarget.INTERNET:
+            findings.violations += (
+                Finding(
+                    _instance_name(instance),
+                    "a public address, which the internet gateway requires",
+                    f"only the private address {instance.address}",
+                    "the subnet neither assigns public addresses nor routes to a NAT gateway",
+                )
+                for instance in node_networks.instances
+                if instance.public_address is None and covers(table.subnets, instance.address)
+            )
+    return conclude(
+        expected="every node subnet has a default route to the internet, directly or through a NAT gateway",
+        examined=len(tables),
+        what="route tables",
+        measured=_next_hops(default_route(table) for _, table in tables),
+        violations=findings.violations,
+        gaps=findings.gaps + (_unseen_instances(plan, node_networks) if needs_public_address else []),
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-003")
-def test_vpcs_are_connected(plan, facts, require):
-    require(judge_peerings(plan, peered_networks(plan, facts)))
+def _next_hops(routes: Iterable[CloudRoute | None]) -> str:
+    return "via " + format_list(sorted({route.via or route.target.value for route in routes if route}))
 
 
-@pytest.mark.requirement("NET-UNDR-004")
-def test_routes_lead_to_remote_vpcs(plan, facts, require):
-    require(judge_routes_to_regions(plan, peered_networks(plan, facts)))
+@requirement("NET-UNDR-003")
+def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that every VPC has an active peering or transit gateway attachment for every other (NET-UNDR-003)."""
+    expected = f"each of the {len(plan.regions)} VPCs has an active peering or transit attachment for every other"
+    if plan.underlay.global_vpc:
+        return not_applicable(expected, GLOBAL_VPC)
+    observed = _observed_regions(node_networks)
+    findings = _Findings(
+        gap_findings(node_networks.gaps, "peerings") + missing_region_gaps(plan, observed, "its peerings")
+    )
+    pairs = [(region, other) for region, other in plan.ordered_pairs() if region.name in observed]
+    tables, _ = route_tables(plan, node_networks)
+    used: set[CloudRoute] = set()
+    for region, other in pairs:
+        local = (table for owner, table in tables if owner is region)
+        routes = dict.fromkeys(
+            route for table in local for _, route in _routes_to(plan, node_networks, table, other) if route
+        )
+        used.update(routes)
+        subject = f"peering of {region.name} with {other.name} ({region.name} end)"
+        expected_end = f"an active connection to {format_list(other.node_cidrs)}"
+        findings.add(subject, expected_end, _connection_problems(node_networks, region, other, list(routes)))
+    known = {region.name for region in plan.regions}
+    return conclude(
+        expected=expected,
+        examined=len(pairs),
+        what="ordered VPC pairs",
+        measured=_next_hops(used) if used else "",
+        violations=findings.violations,
+        gaps=findings.gaps,
+        warnings=[
+            f"{end.region} is peered with an unplanned VPC: {end.name} ({end.state})"
+            for end in node_networks.peerings
+            if end.peer_region not in known
+        ],
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-005")
-def test_peerings_allow_traffic(plan, facts, require):
-    require(judge_peering_options(plan, facts.networks))
+def _connection_problems(
+    networks: CloudNetworks, region: RegionPlan, other: RegionPlan, routes: list[CloudRoute]
+) -> Iterator[PathProblem]:
+    """Examine the peering of two VPCs or, if none is active, the gateways that the routes use instead."""
+    ends = [end for end in networks.peerings if (end.region, end.peer_region) == (region.name, other.name)]
+    gateways = (RouteTarget.TRANSIT, *(() if ends else OPAQUE_TARGETS))
+    if active := [end for end in ends if end.active]:
+        for end in active:
+            if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
+                yield PathProblem(f"{end.name} connects to {end.peer_network}")
+    elif indirect := [route for route in routes if route.target in gateways]:
+        for route in indirect:
+            yield from attachment_problems(networks, region.name, route)
+    else:
+        states = format_list(f"{end.name} is {end.state}" for end in ends)
+        yield PathProblem(states or "no peering, and no route to a transit gateway", _inactive_cause(ends))
 
 
-@pytest.mark.requirement("NET-UNDR-006")
-@pytest.mark.supplementary
-@pytest.mark.needs("cloud-network")
-def test_security_groups_allow_ping(plan, facts, require):
-    require(judge_ping_rules(plan, node_networks(plan, facts)))
+def _inactive_cause(ends: list[PeeringEnd]) -> str | None:
+    state = ends[0].state.lower() if ends else ""
+    if "pending" in state or "initiated" in state:
+        return "the remote VPC has not accepted it, or has no matching peering"
+    if state == "disconnected":
+        return "the remote end was deleted; delete this end too, then recreate both"
+    return None
 
 
-@pytest.mark.requirement("NET-UNDR-009")
-@pytest.mark.supplementary
-@pytest.mark.needs("cloud-network")
-def test_security_groups_allow_bgp(plan, facts, require):
-    require(judge_bgp_rules(plan, facts.inventory, node_networks(plan, facts)))
+@requirement("NET-UNDR-004")
+def test_routes_lead_to_remote_vpcs(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that the routes to remote CIDRs lead to their region's VPC (NET-UNDR-004)."""
+    expected = "every remote node subnet is routed to its region, through a peering or transit gateways"
+    if plan.underlay.global_vpc:
+        return not_applicable(expected, GLOBAL_VPC)
+    tables, unassociated = route_tables(plan, node_networks, pods=True)
+    findings = _Findings(cloud_gaps(plan, node_networks, "peerings", "transit_attachments"), unassociated)
+    used = set()
+    for region, table in tables:
+        for other in plan.others(region.name):
+            for part, route in _routes_to(plan, node_networks, table, other):
+                used.add(route)
+                findings.add(
+                    f"{region.name}: route table {table.name}, {part} of {other.name}",
+                    f"a route to {other.name} via a peering or transit gateway",
+                    trace_to_region(node_networks, region.name, other.name, part, route),
+                )
+        findings.violations += _blackhole_routes(plan, region, table)
+    return conclude(
+        expected=expected,
+        examined=len(tables) * (len(plan.regions) - 1),
+        what="inter-region routes",
+        measured=_next_hops(used),
+        violations=findings.violations,
+        gaps=findings.gaps,
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-010")
-@pytest.mark.supplementary
-@pytest.mark.needs("cloud-network")
-def test_security_groups_allow_tunnel(plan, facts, require):
-    require(judge_tunnel_rules(plan, node_networks(plan, facts)))
+def _routes_to(
+    plan: Plan, networks: CloudNetworks, table: RouteTable, other: RegionPlan
+) -> Iterator[tuple[IPv4Network, CloudRoute | None]]:
+    """Match a region's subnets, and its natively routed CIDRs outside them, against a route table."""
+    subnets = cluster_subnets(other, networks)
+    routed = [cidr for cidr in natively_routed_cidrs(plan, other) if not overlaps(subnets, cidr)]
+    for cidr in collapse_addresses(subnets + routed):
+        yield from longest_prefix_matches(table.routes, cidr)
 
 
-@pytest.mark.requirement("NET-UNDR-011")
-@pytest.mark.supplementary
-@pytest.mark.needs("cloud-network")
-def test_security_groups_allow_mesh_control_plane(plan, facts, require):
-    require(judge_mesh_control_plane_rules(plan, facts.inventory, node_networks(plan, facts)))
+def _blackhole_routes(plan: Plan, region: RegionPlan, table: RouteTable) -> Iterator[Finding]:
+    """Yield blackhole routes, except those for remote node subnets, which the caller reports.
+
+    Azure has default blackhole routes for private CIDRs. These count only if they are the best match for a planned
+    CIDR.
+    """
+    remote_cidrs = [cidr for other in plan.others(region.name) for cidr in other.node_cidrs]
+    vpc_cidrs = plan.underlay_cidrs
+    for route in table.routes:
+        if route.target is not RouteTarget.BLACKHOLE:
+            continue
+        blackholed = [
+            cidr for cidr in vpc_cidrs for _, best in longest_prefix_matches(table.routes, cidr) if best == route
+        ]
+        remote = any(best == route for cidr in remote_cidrs for _, best in longest_prefix_matches(table.routes, cidr))
+        if not remote and (blackholed or route.destination not in AZURE_DEFAULT_BLACKHOLES):
+            yield Finding(
+                f"{region.name}: route table {table.name}",
+                "no blackhole route",
+                describe_route(route),
+                "the route's target was deleted",
+            )
 
 
-@pytest.mark.requirement("NET-UNDR-013")
-def test_security_groups_are_as_planned(plan, facts, require):
-    require(judge_custom_rules(plan, node_networks(plan, facts)))
+@requirement("NET-UNDR-005")
+def test_peerings_allow_traffic(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that every VNet peering allows direct and forwarded traffic (NET-UNDR-005)."""
+    known = {region.name for region in plan.regions}
+    ends = [end for end in networks.peerings if end.region in known and end.peer_region in known]
+    violations: list[Finding] = []
+    gaps = gap_findings(networks.gaps, "peerings") + missing_region_gaps(
+        plan, _observed_regions(networks), "its peerings"
+    )
+    for end in ends:
+        subject = f"peering {end.name} of {end.region} with {end.peer_region}"
+        for allowed, traffic, option in (
+            (end.allows_traffic, "traffic", "allowVirtualNetworkAccess"),
+            (end.allows_forwarded, "forwarded traffic", "allowForwardedTraffic"),
+        ):
+            if allowed is None:
+                gaps.append(Finding(subject, f"the value of {option}", "not in the cloud facts"))
+            elif not allowed:
+                violations.append(Finding(subject, f"{traffic} allowed", f"{option} is off"))
+    return conclude(
+        expected="every peering allows direct and forwarded traffic",
+        examined=len(ends),
+        what="peering ends",
+        measured=format_values(
+            (end.name for end in ends if end.allows_traffic and end.allows_forwarded), "both allowed by"
+        ),
+        violations=violations,
+        gaps=gaps,
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-014")
-@pytest.mark.supplementary
-@pytest.mark.needs("cloud-network")
-def test_security_groups_deny_internet(plan, facts, require):
-    require(judge_rule_exposure(plan, facts.inventory, node_networks(plan, facts)))
+@requirement("NET-UNDR-016")
+def test_source_dest_check_permits_pod_traffic(
+    plan: Plan, node_networks: CloudNetworks, addressing: Addressing
+) -> Verdict:
+    """Verify that the source/destination check is off unless all IP pools always encapsulate (NET-UNDR-016)."""
+    violations: list[Finding] = []
+    gaps = [
+        *gap_findings(node_networks.gaps, "instances"),
+        *gap_findings(addressing.gaps),
+        *_unseen_instances(plan, node_networks),
+    ]
+    cidrs = [cidr for region in plan.regions for cidr in (*region.pod_cidrs, region.service_cidr)]
+    examined = 0
+    for region in plan.regions:
+        instances = [instance for instance in node_networks.instances if instance.region == region.name]
+        checked = [instance for instance in instances if instance.ip_forwarding is False]
+        gaps += [
+            Finding(_instance_name(instance), "the state of its source/destination check", "not in the cloud facts")
+            for instance in instances
+            if instance.ip_forwarding is None
+        ]
+        examined += len(instances)
+        # Disabled pools count too: they determine the encapsulation of packets sent to their CIDR.
+        pools = [
+            pool
+            for pool in addressing.pools
+            if pool.region == region.name and any(pool.cidr.overlaps(cidr) for cidr in cidrs)
+        ]
+        if checked and not pools:
+            gaps.append(Finding(f"cluster {region.name}", "its pools to be observed", "nothing was observed"))
+        unencapsulated = [pool for pool in pools if not _always_encapsulates(pool)]
+        # Addresses that the VPC assigned to the instance's interfaces pass the check.
+        if checked and unencapsulated and not (plan.vpc_routes_pods and region.allocates_per_pod):
+            names = format_list(instance.node or str(instance.address) for instance in checked)
+            violations.append(
+                Finding(
+                    f"{region.name}: source/destination check of {names}",
+                    "off, or every pool always encapsulated",
+                    f"on, and {format_list(_describe_mode(pool) for pool in unencapsulated)}",
+                    "the cloud drops every packet with a pod address in its outer header",
+                )
+            )
+    return conclude(
+        expected="the source/destination check is off on every node, or every pool of its cluster always encapsulates",
+        examined=examined,
+        what="instances",
+        measured=format_counts(f"check {'off' if each.ip_forwarding else 'on'}" for each in node_networks.instances),
+        violations=violations,
+        gaps=gaps,
+    )
 
 
-@pytest.mark.requirement("NET-UNDR-015")
-def test_administration_is_limited_to_known_addresses(plan, facts, require):
-    require(judge_admin_sources(plan, node_networks(plan, facts)))
+def _always_encapsulates(pool: AddressPool) -> bool:
+    return pool.encapsulation != UNENCAPSULATED and pool.encapsulation_mode == ALWAYS
 
 
-@pytest.mark.requirement("NET-UNDR-016")
-def test_source_dest_check_permits_pod_traffic(plan, facts, require):
-    require(judge_source_dest_check(plan, node_networks(plan, facts), facts.addressing))
+def _describe_mode(pool: AddressPool) -> str:
+    if pool.encapsulation == UNENCAPSULATED:
+        return f"pool {pool.name} ({pool.cidr}) does not encapsulate"
+    return f"pool {pool.name} ({pool.cidr}) encapsulates {pool.encapsulation_mode}"
 
 
-@pytest.mark.requirement("NET-UNDR-018")
-@pytest.mark.supplementary
-@pytest.mark.needs("cloud-network")
-def test_security_groups_allow_intra_cluster_ports(plan, facts, require):
-    require(judge_intra_cluster_rules(plan, facts.inventory, node_networks(plan, facts)))
+def _unseen_instances(plan: Plan, networks: CloudNetworks) -> list[Finding]:
+    return missing_region_gaps(plan, {instance.region for instance in networks.instances}, "its instances")
 
 
-@pytest.mark.requirement("NET-MTU-002")
-@pytest.mark.supplementary
-@pytest.mark.needs("cloud-network")
-def test_security_groups_allow_pmtu_discovery(plan, facts, require):
-    require(judge_pmtud_rules(plan, node_networks(plan, facts)))
+def _instance_name(instance: Instance) -> str:
+    return f"{instance.region}: instance {instance.node or instance.address}"

@@ -1,14 +1,14 @@
 """Helpers for data-driven cases: read case files and run the suites' checks in process."""
 
-import importlib
-import inspect
 import tempfile
 from functools import cache
 from pathlib import Path
 
 import yaml
 
+from meshproof.fixtures.checks import all_checks, call_check
 from meshproof.model.verdict import worst_outcome
+from meshproof.probes.observers.observer import families
 from meshproof.provision.environment.file import load_environment
 
 ROOT = Path(__file__).parents[2]
@@ -31,22 +31,14 @@ def judge(requirement, plan, facts, *, without=()):
 
     `facts` has an attribute for each family. Checks that need one of the capabilities `without` are left out.
     """
-    verdicts = []
-    fixtures = {"plan": plan, "facts": facts, "require": verdicts.append}
-    for check in _checks():
-        if requirement in _marked(check, "requirement") and _marked(check, "needs").isdisjoint(without):
-            parameters = inspect.signature(check).parameters
-            if parameters.keys() <= fixtures.keys():
-                check(**{name: fixtures[name] for name in parameters})
+    verdicts = [
+        call_check(check.function, lambda name: plan if name == "plan" else getattr(facts, name))
+        for check in _checks()
+        if check.requirement == requirement and set(check.marks.get("needs", ())).isdisjoint(without)
+    ]
     return worst_outcome(each.outcome for each in verdicts).value, "; ".join(each.observed for each in verdicts)
 
 
 @cache
 def _checks():
-    names = (f"suites.{path.parent.name}.{path.stem}" for path in sorted(ROOT.glob("suites/*/test_*.py")))
-    modules = map(importlib.import_module, names)
-    return [check for module in modules for name, check in vars(module).items() if name.startswith("test_")]
-
-
-def _marked(check, name):
-    return {value for mark in getattr(check, "pytestmark", ()) if mark.name == name for value in mark.args}
+    return [check for check in all_checks() if check.inputs <= {"plan", *families()}]

@@ -8,9 +8,9 @@ import pytest
 
 from meshproof.analysis.policy import model
 from meshproof.analysis.policy.cluster_dns import dns_pods
-from meshproof.analysis.routing.ip_pools import judge_tunnel_sources
 from meshproof.model import facts
 from meshproof.model.plan import DatabasePlan, Encapsulation
+from meshproof.suites.routing.test_ip_pools import test_tunnels_are_accepted_from_remote_nodes_only
 from tests.cases import test_managed_clusters as managed
 from tests.cases.harness import judge
 from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, aws, violated
@@ -66,7 +66,12 @@ def test_tunnel_sources_per_node(omitted, maximum, outcome):
     hosts = tuple(IPv4Network(node.internal_ip) for node in world.inventory.nodes[omitted:])
     world = world.edit("configuration", "identities", lambda each: replace(each, accepted_tunnel_sources=hosts))
     plan = replace(world.plan, regions=tuple(replace(each, max_node_count=maximum) for each in world.plan.regions))
-    assert judge_tunnel_sources(plan, world.inventory, world.configuration, world.forwarding).outcome == outcome
+    assert (
+        test_tunnels_are_accepted_from_remote_nodes_only(
+            plan, world.inventory, world.configuration, world.forwarding
+        ).outcome
+        == outcome
+    )
 
 
 @pytest.mark.parametrize(("size", "unmet"), [(24, {}), (26, {11: "violated"})])

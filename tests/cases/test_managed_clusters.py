@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from meshproof.analysis.addressing.allocation import judge_node_count
 from meshproof.kube.errors import ProbeError
 from meshproof.model import facts
 from meshproof.model.catalogue import load_catalogue
@@ -22,6 +21,7 @@ from meshproof.probes.runtime.deploy import POD_TTL
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.provision.errors import ProvisionError
+from meshproof.suites.addressing.test_allocation import test_planned_nodes_are_ready
 from tests.cases.harness import judge, plan_of
 from tests.unit.analysis.cilium_world import perfect_cilium
 from tests.unit.analysis.judges import ids_with_outcome, verdicts
@@ -123,7 +123,9 @@ def test_autoscaling(extra, met):
 def test_excluded_nodes_are_reported_but_not_judged(label):
     plan, node = plan_for("gke", "exclude_nodes: [pool=gpu]"), {"label": label, "ip": "10.1.200.1"}
     assert unmet(plan, node) == {}
-    assert judge_node_count(plan, observe(plan, node).inventory).warnings == (f"not verified ({label}): r1-3",)
+    assert test_planned_nodes_are_ready(plan, observe(plan, node).inventory).warnings == (
+        f"not verified ({label}): r1-3",
+    )
     assert unmet(plan, node | {"label": "pool=other"})[13] == "violated"
 
 

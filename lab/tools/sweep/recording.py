@@ -8,27 +8,24 @@ import shutil
 from collections.abc import Generator
 from copy import deepcopy
 from dataclasses import dataclass, field
-from inspect import signature
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from meshproof.fixtures.checks import Check
 from meshproof.fixtures.environment import current_fleet, live_source
-from meshproof.fixtures.requirements import requirement_of
+from meshproof.fixtures.requirements import is_disruptive, needs_live_environment, requirement_of
 from meshproof.fixtures.run import RUN
 from meshproof.lab.tools.sweep.transport import InjectionPoint, Responses, SweepTransport
 from meshproof.model.fleet import Fleet
-from meshproof.probes.observers import observe
+from meshproof.probes.observers.observer import observe
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.serialization import from_json, to_json
 
 FILE = "recording.pickle"
-FIXTURES = frozenset({"plan", "facts", "evidence", "require"})
-"""Checks that take any other fixture make requests of their own, and are not swept."""
-
 TEARDOWN = re.compile(r'^DELETE |"op": "stop"')
 """After such a request an observer's pods, Services or captures are gone, so that no more can be recorded."""
 
@@ -38,7 +35,7 @@ class SweepRecording:
     """One run of the suites.
 
     Attributes:
-        checks: the applicable checks, as (requirement, module, function).
+        checks: the applicable checks.
         facts: by family, as observed.
         responses: by family.
         live: facts per point, for a family that uses streams: TLS cannot be replayed, so failures are injected live.
@@ -47,7 +44,7 @@ class SweepRecording:
     fleet: Fleet
     run_id: str
     probe_set: ProbeSet
-    checks: list[tuple[str, str, str]] = field(default_factory=list)
+    checks: list[Check] = field(default_factory=list)
     facts: dict[str, Any] = field(default_factory=dict)
     responses: dict[str, Responses] = field(default_factory=dict)
     live: dict[str, dict[InjectionPoint, Any]] = field(default_factory=dict)
@@ -98,14 +95,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[Any]) -> None:
-    """Keep the checks that only judge facts."""
-    items[:] = [item for item in items if FIXTURES.issuperset(signature(item.function).parameters)]
+    """Leave out the checks that make requests of their own."""
+    items[:] = [item for item in items if not needs_live_environment(item) and not is_disruptive(item)]
 
 
 def pytest_runtest_call(item: Any) -> None:
     """Record a check that applies to this environment."""
-    module = ".".join(item.path.relative_to(item.config.rootpath).with_suffix("").parts)
-    item.config.stash[_RECORDING].checks.append((requirement_of(item), module, item.name))
+    item.config.stash[_RECORDING].checks.append(Check(item.function, {"requirement": (requirement_of(item),)}))
 
 
 @pytest.hookimpl(wrapper=True)

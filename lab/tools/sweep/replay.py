@@ -6,12 +6,11 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
-from importlib import import_module
-from inspect import signature
 from random import Random
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 
+from meshproof.fixtures.checks import Check, call_check
 from meshproof.lab.tools.sweep.failures import REPEAT
 from meshproof.lab.tools.sweep.recording import SweepRecording
 from meshproof.lab.tools.sweep.transport import InjectionPoint, Request, SweepTransport
@@ -28,7 +27,7 @@ class ReplayedVerdict(NamedTuple):
     outcome: Outcome
     reason: str
     examined: int
-    families: set[str]
+    families: frozenset[str]
 
 
 @dataclass
@@ -48,34 +47,22 @@ class SweepResult:
     flips: list[str] = field(default_factory=list)
 
 
-class _Facts:
-    """Stands in for the `facts` fixture."""
+def judge(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
+    """Call a check without pytest. A family that is absent or an exception makes it inconclusive."""
 
-    def __init__(self, families: Mapping[str, Any]) -> None:
-        self._families = families
-        self.used: set[str] = set()
+    def lookup(name: str) -> object:
+        value = {**families, "plan": plan, "evidence": Mock()}.get(name, LookupError(name))
+        if isinstance(value, Exception):
+            raise RequirementInconclusive(str(value))
+        return value
 
-    def __getattr__(self, family: str) -> Any:
-        self.used.add(family)
-        facts = self._families.get(family, LookupError(family))
-        if isinstance(facts, Exception):
-            raise RequirementInconclusive(str(facts))
-        return facts
-
-
-def judge(check: tuple[str, str, str], plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
-    """Call a check without pytest. As in a run, the first verdict other than met is the result."""
-    function = getattr(import_module(check[1]), check[2])
-    facts = _Facts(families)
-    verdicts: list[Verdict] = []
-    fixtures = {"plan": plan, "facts": facts, "require": verdicts.append}
     try:
-        function(**{name: fixtures.get(name) or Mock() for name in signature(function).parameters})
+        verdict = call_check(check.function, lookup)
     except Exception as error:
-        outcome = Outcome.VIOLATED if isinstance(error, AssertionError) else Outcome.INCONCLUSIVE
-        verdicts.append(Verdict(outcome, "", repr(error)))
-    verdict = next((each for each in verdicts if each.outcome is not Outcome.MET), verdicts[-1])
-    return ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, facts.used)
+        verdict = Verdict(
+            Outcome.VIOLATED if isinstance(error, AssertionError) else Outcome.INCONCLUSIVE, "", repr(error)
+        )
+    return ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, check.inputs)
 
 
 def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
@@ -101,7 +88,7 @@ def select_points(counts: Counter[Request], sample: int | None) -> list[Injectio
 
 
 @cached_on_facts
-def _baseline(recording: SweepRecording) -> dict[tuple[str, str, str], ReplayedVerdict]:
+def _baseline(recording: SweepRecording) -> dict[Check, ReplayedVerdict]:
     return {check: judge(check, recording.fleet.plan, recording.facts) for check in recording.checks}
 
 
@@ -120,7 +107,7 @@ def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> 
             if is_flip(before, after, point.failure) if point else after.outcome is not before.outcome:
                 cause = f"{point.failure} of {point.request}" if point else "replay without a failure"
                 change = f"{before.outcome.value} -> {after.outcome.value}"
-                result.flips.append(f"{check[0]} {change} | {cause} | {after.reason}")
+                result.flips.append(f"{check.requirement} {change} | {cause} | {after.reason}")
     return result
 
 

@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
-from meshproof.analysis.control_plane.sync import describe_health_age
+from meshproof.analysis.cni_state import describe_health_age
 from meshproof.analysis.diagnosis.partition import cross_region_probes
-from meshproof.analysis.routing.expected import remote_blocks, remote_filter
-from meshproof.analysis.routing.routes import prefix_table
+from meshproof.analysis.routing.expected import prefix_table, remote_blocks, remote_filter
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Addressing,

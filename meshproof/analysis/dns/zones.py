@@ -1,4 +1,4 @@
-"""Derive from the plan which DNS zones and names each region shares with the others."""
+"""The DNS zones and names of the planned clusters, and descriptions of DNS responses."""
 
 from __future__ import annotations
 
@@ -6,7 +6,12 @@ import re
 
 from meshproof.analysis.dns.coredns import in_zone
 from meshproof.analysis.formation.members import database_of
+from meshproof.model.facts import DnsResponse, ProbeOutcome
+from meshproof.model.formatting import format_list
 from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, Plan
+
+DEFINITIVE_RCODES = ("NOERROR", "NXDOMAIN")
+"""Response codes that show that a query reached a server for the zone."""
 
 
 def shared_zone(plan: Plan, region: str) -> str:
@@ -37,3 +42,24 @@ def zone_namespace(plan: Plan, zone: str) -> str:
     domain = cluster_domain_of(plan, zone)
     match = re.search(rf"([^.]+)\.(svc|pod)\.{re.escape(domain)}$", zone) if domain else None
     return match[1] if match else ""
+
+
+def namespace_of(plan: Plan, region: str) -> str:
+    """Return the namespace that a region exposes to the others: the database's, or else the region's name."""
+    return plan.database.namespace(region) if plan.database else region
+
+
+def zone_of(plan: Plan, region: str) -> str:
+    """Return the region's DNS zone, NAMESPACE.svc.DOMAIN."""
+    return f"{namespace_of(plan, region)}.svc.{plan.region(region).cluster_domain}"
+
+
+def describe_dns_response(response: DnsResponse) -> str:
+    """Format a query result for a finding, such as "NOERROR 10.0.0.1" or "no response (dropped)"."""
+    if response.outcome is not ProbeOutcome.OPEN:
+        reason = f"{response.outcome.value}: {response.detail}" if response.detail else response.outcome.value
+        return f"no response ({reason})"
+    if response.detail and not response.addresses:
+        return f"{response.code} ({response.detail})"
+    addresses = f" {format_list(sorted(set(response.addresses)))}" if response.addresses else ""
+    return f"{response.code}{addresses or (' without an address' if response.code == 'NOERROR' else '')}"

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from meshproof.model.facts import POSTGRESQL, Database, DatabaseNode, Workloads
+from meshproof.model.facts import POSTGRESQL, Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DatabasePlan, Plan
 from meshproof.model.verdict import Finding
@@ -146,3 +146,12 @@ def database_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list
         for region in plan.regions
         if region.name not in known
     ]
+
+
+def pod_templates(workloads: Workloads) -> dict[str, StatefulSet | DatabasePod]:
+    """Return the StatefulSets, and the pods of regions that have none, by their subject in findings."""
+    regions = {stateful_set.region for stateful_set in workloads.stateful_sets}
+    return {
+        **{f"{each.region}: StatefulSet {each.name}": each for each in workloads.stateful_sets},
+        **{f"{pod.region}/{pod.name}": pod for pod in workloads.pods if pod.region not in regions},
+    }

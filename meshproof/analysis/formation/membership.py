@@ -1,4 +1,4 @@
-"""Verify that the database nodes form one cluster: liveness, localities, connections and clocks (DB-FORM)."""
+"""Evaluate the liveness of database nodes, their connections, and reads after writes."""
 
 from __future__ import annotations
 
@@ -9,36 +9,23 @@ from itertools import permutations
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,
-    database_region_gaps,
     describe_database_node,
     describe_replicas,
     has_primary,
-    host_of,
-    is_external_name,
-    is_stand_in,
-    member_of,
-    planned_members,
     region_of_node,
-    stand_in_lacks,
 )
-from meshproof.model.facts import Database, DatabaseNode, NodeRole, Workloads
+from meshproof.analysis.formation.refusals import explain_refusal
+from meshproof.model.facts import Database, NodeRole
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.measurements import format_counts, format_values
+from meshproof.model.measurements import format_durations, format_values
 from meshproof.model.plan import Plan
-from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
+from meshproof.model.verdict import Finding, Verdict, conclude
 
-NOT_READY = 503
-READINESS = "/health?ready=1"
-WAITING = "waiting for cluster initialization"
-"""Part of CockroachDB's readiness response before `cockroach init`."""
-
-SHUTDOWN_OFFSET_FRACTION = 0.8
-"""A CockroachDB node shuts down if its offset from half of its peers exceeds this fraction of --max-offset."""
+OK = 200
 
 
-def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
+def check_live_nodes(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-001: verify that every region has the planned number of live nodes."""
     expected = f"live nodes in {len(plan.regions)} regions, {describe_replicas(plan)}"
     current = current_nodes(plan, database)
@@ -50,7 +37,7 @@ def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
         Finding(describe_database_node(plan, node), "a liveness status", "liveness not reported") for node in unknown
     ]
     unlocated = sum(not node.has_descriptor for node in database.nodes if node.live)
-    gaps += _gossip_gaps(plan, database)
+    gaps += gossip_gaps(plan, database)
     violations = []
     for region in plan.regions if database.nodes else ():
         replicas = database_of(plan).replicas_in(region.name)
@@ -90,176 +77,7 @@ def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def judge_one_cluster(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-002: verify that all regions report the same cluster ID."""
-    ids: defaultdict[str, list[str]] = defaultdict(list)
-    for gateway in database.gateways:
-        if gateway.cluster and gateway.region not in ids[gateway.cluster]:
-            ids[gateway.cluster].append(gateway.region)
-    majority = max(ids, key=lambda cluster: len(ids[cluster]), default="")
-    observed = {region for regions in ids.values() for region in regions}
-    return conclude(
-        expected="clients in every region reach the same database cluster",
-        examined=len(observed),
-        what="regions",
-        measured=format_values(ids, "cluster ID"),
-        violations=[
-            Finding(
-                f"database in {format_list(regions)}",
-                f"cluster {majority}, as in {format_list(ids[majority])}",
-                f"cluster {cluster}",
-                "these nodes were initialised separately before they joined the others",
-            )
-            for cluster, regions in ids.items()
-            if cluster != majority
-        ],
-        gaps=gap_findings(database.gaps, "gateways") or database_region_gaps(plan, observed, "its cluster id"),
-    )
-
-
-def judge_localities(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-003: verify the region tier of every node's locality and the cluster's list of regions."""
-    names = [region.name for region in plan.regions]
-    violations = []
-    nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
-    for node in nodes:
-        member = member_of(plan, node)
-        if node.region != member.region if member else node.region not in names:
-            observed = f"region {node.region!r}{did_you_mean(node.region, names)}" if node.region else "no region"
-            violations.append(
-                Finding(
-                    describe_database_node(plan, node),
-                    f"region {member.region}" if member else f"one of {format_list(names)}",
-                    f"{observed} (locality {node.locality!r})",
-                    "the pod has a wrong --locality" if node.region else "the region tier is missing",
-                )
-            )
-    known = set(database.regions)
-    gaps = gap_findings(database.gaps, "nodes", "regions") + _gossip_gaps(plan, database)
-    if not known and not gaps:
-        gaps.append(Finding("the database", "a list of regions", "no regions reported"))
-    unplanned = sorted(known - set(names))
-    if known and known != set(names):
-        missing = [name for name in names if name not in known]
-        parts = [f"{format_list(missing)} missing"] if missing else []
-        parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
-        subject = f"the database's regions ({format_list([*missing, *unplanned])})"
-        violations.append(Finding(subject, f"exactly {format_list(names)}", "; ".join(parts)))
-    return conclude(
-        expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
-        examined=len(nodes),
-        what="node localities",
-        measured=format_counts(node.locality for node in nodes),
-        violations=violations,
-        gaps=gaps,
-    )
-
-
-def judge_initialised_once(database: Database) -> Verdict:
-    """DB-FORM-005: verify that a second `cockroach init` is rejected."""
-    expected = "the database rejects a second init"
-    if is_stand_in(database):
-        return not_applicable(
-            expected, stand_in_lacks("init command: the first member bootstraps under a lock in etcd")
-        )
-    if reason := next((attempt.detail for attempt in database.init if attempt.lacks_client), ""):
-        return not_tested(expected, reason, opt_in=True)
-    return conclude(
-        expected=expected,
-        examined=sum(attempt.refused is not None for attempt in database.init),
-        what="init attempts",
-        measured=format_values(attempt.detail for attempt in database.init),
-        violations=[
-            Finding(
-                f"{attempt.region}/{attempt.pod}", "rejection of a second init", f"init succeeded: {attempt.detail}"
-            )
-            for attempt in database.init
-            if attempt.refused is False
-        ],
-        gaps=[
-            *gap_findings(database.gaps, "init"),
-            *(
-                Finding(f"{attempt.region}/{attempt.pod}", "the result of a second init", attempt.detail)
-                for attempt in database.init
-                if attempt.refused is None
-            ),
-        ],
-    )
-
-
-def judge_before_init(database: Database, workloads: Workloads) -> Verdict:
-    """DB-FORM-006: verify that uninitialised pods are Running but not Ready."""
-    expected = f"before initialisation, pods are Running but not Ready, and {READINESS} returns {NOT_READY}"
-    if is_stand_in(database):
-        return not_applicable(expected, stand_in_lacks("uninitialised state"))
-    responses = [response for response in database.health if response.path == READINESS]
-    uninitialised = any(WAITING in response.detail for response in responses)
-    if not uninitialised and any(response.status is not None for response in responses):
-        return not_tested(expected, "needs a run before cockroach init: the database is initialised", opt_in=True)
-    pods = {(pod.region, pod.name): pod for pod in workloads.pods}
-    examined = [
-        (response, pods[key])
-        for response in responses
-        if uninitialised and (key := (response.region, response.pod)) in pods
-    ]
-    return conclude(
-        expected=expected,
-        examined=len(examined),
-        what="uninitialised pods",
-        measured=format_counts(f"{pod.phase} with HTTP {response.status}" for response, pod in examined),
-        violations=[
-            Finding(
-                f"{response.region}/{response.pod}",
-                f"Running, not Ready, {NOT_READY} from {READINESS}",
-                f"{pod.phase}, {'Ready' if pod.ready else 'not Ready'}, {response.status or 'no response'}",
-                "the pod was initialised before the others, or its readiness probe uses a different path",
-            )
-            for response, pod in examined
-            if (pod.phase, pod.ready, response.status) != ("Running", False, NOT_READY)
-        ],
-        gaps=[*gap_findings(database.gaps, "health"), *gap_findings(workloads.gaps, "pods")],
-    )
-
-
-def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-008: verify that every node advertises its pod's FQDN."""
-    names = [member.name for member in planned_members(plan, database.pods)]
-    port = database_of(plan).rpc_port
-    violations, gaps = [], gap_findings(database.gaps, "nodes") + _gossip_gaps(plan, database)
-    advertised: defaultdict[str, list[DatabaseNode]] = defaultdict(list)
-    nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
-    for node in nodes:
-        host, advertised_port = host_of(node.advertised), node.advertised.rpartition(":")[2]
-        if node.live:
-            advertised[node.advertised].append(node)
-        member = member_of(plan, node)
-        subject = f"{node.region}: node {node.name}" if node.region else f"node {node.name}"
-        if member is None and node.live and is_external_name(plan, host):
-            gaps.append(Finding(subject, "its pod's FQDN", f"{host}: names outside cluster DNS are not supported"))
-        elif member is None or (node.live and database.pods and (member.region, member.pod) not in database.pods):
-            observed = f"advertises {node.advertised or 'nothing'}{did_you_mean(host, names)}"
-            cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"
-            violations.append(Finding(subject, "its pod's FQDN", observed, cause))
-        elif advertised_port != str(port):
-            violations.append(
-                Finding(describe_database_node(plan, node), f"port {port}", f"advertises {node.advertised}")
-            )
-    violations += [
-        Finding(f"nodes {format_list(node.name for node in nodes)}", "unique addresses", f"all advertise {name}")
-        for name, nodes in advertised.items()
-        if name and len(nodes) > 1
-    ]
-    return conclude(
-        expected="every node advertises a name of its pod that is valid in all regions, and the RPC port",
-        examined=len(nodes),
-        what="advertised addresses",
-        measured=format_values(node.advertised for node in nodes),
-        violations=violations,
-        gaps=gaps,
-    )
-
-
-def judge_links(plan: Plan, database: Database) -> Verdict:
+def check_links(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-010: verify the connections between database nodes."""
     nodes = {node.name: node for node in database.nodes}
     known = {(link.source, link.target): link for link in database.links}
@@ -310,46 +128,8 @@ def expected_links(database: Database) -> list[tuple[str, str]]:
     return pairs
 
 
-def judge_clock_offsets(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-022: verify that clock offsets are below the shutdown threshold, or else the budget."""
-    gaps = gap_findings(database.gaps, "nodes", "maximum_offset")
-    limit, basis = plan.budgets.clock_offset.total_seconds(), "the clock offset budget"
-    if database.maximum_offset is not None:
-        limit, basis = (
-            database.maximum_offset * SHUTDOWN_OFFSET_FRACTION,
-            f"{SHUTDOWN_OFFSET_FRACTION:.0%} of --max-offset",
-        )
-    elif not is_stand_in(database):
-        gaps.append(Finding("the database", "a maximum clock offset", "--max-offset not reported"))
-    measured = [
-        (node, abs(node.clock_offset)) for node in current_nodes(plan, database) if node.clock_offset is not None
-    ]
-    gaps += [
-        Finding(describe_database_node(plan, node), "a clock offset", "clock offset not reported")
-        for node in database.nodes
-        if node.clock_offset is None and node.live is not False
-    ]
-    largest = max((offset for _, offset in measured), default=0.0)
-    return conclude(
-        expected=f"clock offsets below {limit * 1000:.0f} ms, {basis}",
-        examined=len(measured),
-        measured=f"largest offset {largest * 1000:.0f} ms, limit {limit * 1000:.0f} ms",
-        what="node clocks",
-        violations=[
-            Finding(
-                describe_database_node(plan, node),
-                f"an offset below {limit * 1000:.0f} ms",
-                f"{offset * 1000:.0f} ms",
-                "its host's clock is not synchronised",
-            )
-            for node, offset in measured
-            if offset >= limit and (database.maximum_offset is not None or is_stand_in(database))
-        ],
-        gaps=gaps,
-    )
-
-
-def _gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
+def gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
+    """Return a gap for each current node whose address and locality are unknown."""
     return [
         Finding(f"node {node.name}", "its address and locality", "it has a liveness record but is not in gossip")
         for node in current_nodes(plan, database)
@@ -359,3 +139,28 @@ def _gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
 
 def _regions(plan: Plan) -> str:
     return format_list(region.name for region in plan.regions)
+
+
+def check_read_after_write(plan: Plan, database: Database) -> Verdict:
+    """DB-FORM-011: verify read-after-write consistency between all regions."""
+    reads = {(read.written_in, read.read_in): read for read in database.cross_region_reads}
+    violations: list[Finding] = []
+    gaps = gap_findings(database.gaps, "cross_region_reads")
+    for source, target in plan.ordered_pairs():
+        read = reads.get((source.name, target.name))
+        subject = f"written in {source.name}, read in {target.name}"
+        if read and read.seen is False:
+            delay = f" {read.latency * 1000:.0f} ms after the commit" if read.latency is not None else ""
+            cause = "the read is stale, or went to a different database cluster"
+            violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause))
+        elif (read is None and not gaps) or (read and read.seen is None):
+            reason = explain_refusal(read.detail) or read.detail if read and read.detail else "not attempted"
+            gaps.append(Finding(subject, "a completed write and read", reason))
+    return conclude(
+        expected="a row committed in one region is immediately visible in every other",
+        examined=len(reads),
+        what="cross-region reads",
+        measured=format_durations((read.latency for read in reads.values()), "read after"),
+        violations=violations,
+        gaps=gaps,
+    )

@@ -1,4 +1,4 @@
-"""Verify that replica placement tolerates the loss of any one region (DB-FORM, DB-SURV-012).
+"""Compute which failures the placement of replicas tolerates.
 
 A Raft range needs a majority of its voters. With synchronous primary-standby replication every voter has every
 acknowledged write, so one surviving voter is enough.
@@ -7,25 +7,23 @@ acknowledged write, so one surviving voter is enough.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
 from meshproof.analysis.formation.members import (
     WORKLOADS_DATABASE,
     database_of,
     has_primary,
-    is_stand_in,
     region_of_node,
-    stand_in_lacks,
 )
 from meshproof.analysis.formation.zone_config import find_restricting_zone
 from meshproof.model.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
 from meshproof.model.facts.database import split_owner
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import check_file_first, format_list, pluralize
-from meshproof.model.measurements import format_counts, format_groups
+from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Verdict, conclude
 
 MIN_REGIONS = 3
 """Each unit needs replicas in this many regions, or in all if there are fewer."""
@@ -149,12 +147,12 @@ def _survival(
     name, setting = goal.database, f"survival goal {goal.goal}" if goal.goal else "no survival goal"
     lost = [unit for unit in units if is_shared(unit) or unit.dropped is None or name in unit.databases]
     if stable := [unit for unit in lost if not unit.moving and unit.dropped is False]:
-        unit = min(stable, key=lambda unit: (_is_declared(plan, unit, name), not unit.system))
-        declared, layout = _is_declared(plan, unit, name), replica_layout(unit)
+        unit = min(stable, key=lambda unit: (is_declared(plan, unit, name), not unit.system))
+        declared, layout = is_declared(plan, unit, name), replica_layout(unit)
         reasons = (
             "declared in database.single_region" if declared else "",
             "all databases depend on the system ranges" if unit.system and not has_primary(database) else setting,
-            _placement_cause(layout, [unit], MIN_REGIONS, database.zones),
+            placement_cause(layout, [unit], MIN_REGIONS, database.zones),
             f"{pluralize(len(stable), 'range')} without quorum, such as {unit.unit} of {unit.owner} ({layout})",
         )
         return Survival(name, region, False, "; ".join(filter(None, reasons)), declared)
@@ -167,100 +165,14 @@ def _survival(
     return Survival(name, region, True, f"{setting}; at present, a quorum of its voters is in other regions")
 
 
-def _is_declared(plan: Plan, unit: Placement, only: str = "") -> bool:
+def is_declared(plan: Plan, unit: Placement, only: str = "") -> bool:
     """Return whether `database.single_region` covers all data of a unit, or all that belongs to the database `only`."""
     declared = set(database_of(plan).single_region)
     owners = [(name, f"{name}.{table}") for name, table in map(split_owner, unit.owners) if only in ("", name)]
     return not is_shared(unit) and all(map(declared.intersection, owners))
 
 
-def judge_range_health(database: Database) -> Verdict:
-    """DB-FORM-013: verify that no range is under-replicated or unavailable."""
-    expected = "no range is under-replicated or unavailable"
-    if is_stand_in(database):
-        return not_applicable(expected, stand_in_lacks("ranges"))
-    moving = any(placement.moving for placement in database.placement)
-    violations: list[Finding] = []
-    gaps = gap_findings(database.gaps, "counts")
-    regions = {node.name: node.region for node in database.nodes}
-    for metrics in database.counts:
-        subject = f"{regions.get(metrics.node) or 'database'}: node {metrics.node}"
-        if metrics.unavailable:
-            cause = "a majority of their voters is on dead nodes"
-            violations.append(Finding(subject, "no range unavailable", pluralize(metrics.unavailable, "range"), cause))
-        elif metrics.underreplicated and moving:
-            gaps.append(Finding(subject, "stable replica placement", "rebalancing in progress"))
-        elif metrics.underreplicated:
-            observed = f"{pluralize(metrics.underreplicated, 'range')} under-replicated"
-            violations.append(Finding(subject, "no range under-replicated", observed, "a node is dead or out of disk"))
-        elif None in (metrics.unavailable, metrics.underreplicated):
-            gaps.append(Finding(subject, "range metrics", "range metrics not reported"))
-    unreported = {node.name for node in database.nodes if node.live} - {metrics.node for metrics in database.counts}
-    if not gaps:
-        gaps += [Finding(f"node {name}", "range metrics", "range metrics not collected") for name in sorted(unreported)]
-    return conclude(
-        expected=expected,
-        examined=len(database.counts),
-        what="database nodes",
-        measured="0 under-replicated and 0 unavailable ranges",
-        violations=violations,
-        gaps=gaps,
-    )
-
-
-def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-014: verify that replicas span the regions and tolerate the loss of any one."""
-    database = database if has_primary(database) else by_actual_region(plan, database)
-    min_regions = min(MIN_REGIONS, len(plan.regions))
-    zonal = {goal.database for goal in database.goals if goal.goal == ZONE} - set(database_of(plan).must_survive)
-    judged = [unit for unit in database.placement if not unit.dropped and not _is_declared(plan, unit)]
-    stable = [unit for unit in judged if not unit.moving]
-    violations: list[Finding] = []
-    gaps = gap_findings(database.gaps, "placement", "synchronous")
-    if moving := [unit for unit in judged if unit.moving]:
-        gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
-    goals_unknown = gap_findings(database.gaps, "goals")
-    for layout, group in group_by_layout(stable):
-        units = [unit for unit in group if unit.dropped is False]
-        must_survive = [unit for unit in units if unit.system or not (goals_unknown or unit.databases <= zonal)]
-        critical = critical_regions(plan, database, group[0])
-        if not units:
-            observed = f"{layout}; only an admin can tell a dropped table from a hidden one"
-            gaps += [Finding(_subject(group, critical), "a known table", observed)] if critical else []
-        elif len(layout.regions) < min_regions:
-            violations.append(_too_few_regions_finding(layout, units, min_regions, database.zones))
-        elif must_survive and critical:
-            violations.append(_quorum_loss_finding(layout, must_survive, critical))
-        elif critical and goals_unknown:
-            gaps += goals_unknown  # the survival goal may be "zone"
-    if database.synchronous is False:
-        violations.append(
-            Finding(
-                "synchronous replication",
-                "commits wait for a standby in another region",
-                "commits do not require a standby",
-                "synchronous_mode or synchronous_mode_strict is off",
-            )
-        )
-    return conclude(
-        expected=f"all data has replicas in at least {min_regions} regions and tolerates the loss of any one",
-        examined=len(stable),
-        what="replicated instances" if has_primary(database) else "ranges",
-        measured=format_counts((replica.region for unit in stable for replica in unit.replicas), "replicas in"),
-        violations=violations,
-        gaps=gaps,
-        warnings=[
-            f"{format_list(sorted(names))} need not survive the loss of a region: {reason}"
-            for names, reason in (
-                (zonal, "the survival goal is zone"),
-                (database_of(plan).single_region, "declared in database.single_region"),
-            )
-            if names
-        ],
-    )
-
-
-def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
+def check_zone_goals(plan: Plan, database: Database) -> Verdict:
     """DB-SURV-012: verify that `database.must_survive` survives any region, and name the others that do not."""
     expected = "every database in database.must_survive tolerates the loss of a region"
     needed = database_of(plan).must_survive
@@ -304,15 +216,7 @@ def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
-    """Group units by layout: groups with system ranges first, then by descending size."""
-    groups: defaultdict[ReplicaLayout, list[Placement]] = defaultdict(list)
-    for placement in placements:
-        groups[replica_layout(placement)].append(placement)
-    return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -len(group[1])))
-
-
-def _placement_cause(
+def placement_cause(
     layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
 ) -> str:
     """Return the locality or zone configuration that explains a layout, or ""."""
@@ -320,22 +224,3 @@ def _placement_cause(
         return "a node's locality has no region tier"
     targets = (find_restricting_zone(owner, min_regions, zones) for unit in units for owner in unit.owners)
     return next((f"the zone configuration of {target} allows fewer regions" for target in targets if target), "")
-
-
-def _too_few_regions_finding(
-    layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
-) -> Finding:
-    cause = _placement_cause(layout, units, min_regions, zones) or "a node was down when the replicas were placed"
-    return Finding(_subject(units, layout.regions), f"replicas in {min_regions} regions", str(layout), cause)
-
-
-def _quorum_loss_finding(layout: ReplicaLayout, units: Sequence[Placement], regions: Sequence[str]) -> Finding:
-    cause = "the entire cluster depends on this system data" if any(unit.system for unit in units) else None
-    return Finding(_subject(units, regions), f"to survive the loss of {format_list(regions)}", str(layout), cause)
-
-
-def _subject(units: Sequence[Placement], regions: Iterable[str]) -> str:
-    owners = format_list(dict.fromkeys(owner for unit in units for owner in unit.owners if owner)) or "all data"
-    return (
-        f"{owners} ({format_list(unit.unit for unit in units)}) in {format_list(sorted(regions)) or 'no known region'}"
-    )

@@ -1,4 +1,4 @@
-"""Verify pod-to-pod connectivity, source address preservation and hop counts (NET-POD-001 to 007).
+"""Evaluate the pod-to-pod reachability matrix, and group its failures by place.
 
 A failed probe is a violation only if the agents at both ends passed their positive control, a connection to their own
 listener before and after probing. Otherwise it is a gap.
@@ -10,7 +10,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from operator import itemgetter
 
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import (
@@ -32,8 +31,8 @@ from meshproof.model.formatting import (
     pluralize,
     qualify_name,
 )
-from meshproof.model.measurements import format_counts, format_durations, format_values
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.measurements import format_values
+from meshproof.model.plan import Plan
 from meshproof.model.sampling import (
     NodePair,
     coverage_note,
@@ -41,133 +40,19 @@ from meshproof.model.sampling import (
     group_pairs,
     required_pairs,
 )
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Verdict, conclude
 
 DIRECT_PATH_TTL = 62
 """The initial TTL of 64, decremented by the source and destination nodes."""
 
 MAX_FINDINGS = 20
 
-_Pair = tuple[int, int]
+Pair = tuple[int, int]
 
 
-def judge_between_clusters(plan: Plan, matrix: ReachabilityMatrix, protocol: ProbeProtocol) -> Verdict:
-    """Verify cross-cluster pod connectivity over one protocol (NET-POD-001 to 003)."""
-    view = _MatrixView(matrix)
-    tally = view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS)
-    directions = len(plan.ordered_pairs())
-    probed = {(view.regions[source], view.regions[target]) for source, target in tally.probes.pairs}
-    return conclude(
-        expected="pods of all clusters reach each other over "
-        f"{_PROTOCOL_LABELS[protocol]}, in all {directions} directions",
-        examined=len(tally.probes),
-        what=f"cross-cluster {protocol.value.upper()} probes{view.sample_note}",
-        measured=format_durations(tally.probes.rtt, "RTT"),
-        violations=view.violations(tally),
-        gaps=[
-            *view.inconclusive_gaps(tally),
-            *view.coverage_gaps(tally, plan),
-            *(
-                Finding(f"{a.name} -> {b.name}", f"{protocol.value.upper()} probes", "not probed")
-                for a, b in plan.ordered_pairs()
-                if (a.name, b.name) not in probed
-            ),
-        ],
-        warnings=view.retry_warnings(),
-    )
-
-
-def judge_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
-    """Verify pod connectivity between the nodes of each cluster (NET-POD-006)."""
-    expected = "pods on different nodes of one cluster reach each other over ICMP, TCP and UDP"
-    if all(region.node_counts[-1] < 2 for region in plan.regions):
-        return not_applicable(expected, "every cluster has only one node")
-    view = _MatrixView(matrix)
-    tallies = [view.tally(protocol, ProbeScope.INSIDE_CLUSTER) for protocol in ProbeProtocol]
-    probed = {view.regions[source] for tally in tallies for source in set(tally.probes.source)}
-    return conclude(
-        expected=expected,
-        examined=sum(len(tally.probes) for tally in tallies),
-        what=f"intra-cluster probes{view.sample_note}",
-        measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
-        violations=[finding for tally in tallies for finding in view.violations(tally)],
-        gaps=[
-            *(finding for tally in tallies for finding in view.inconclusive_gaps(tally)),
-            *view.agent_gaps(),
-            *(finding for tally in tallies for finding in view.sampling_gaps(tally, plan)),
-            *(
-                Finding(f"cluster {region.name}", "probes between its nodes", "not probed")
-                for region in plan.regions
-                if region.node_count > 1 and region.name not in probed
-            ),
-        ],
-    )
-
-
-def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
-    """Verify that pods on every cross-cluster node pair connect over at least one protocol (NET-POD-005)."""
-    view = _MatrixView(matrix)
-    nodes = [(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
-    tallies = [view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
-    opened = frozenset[_Pair]().union(*(tally.probes.open_pairs for tally in tallies))
-    connected = {(nodes[source], nodes[target]) for source, target in opened}
-    failed = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.failed}
-    inconclusive = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.inconclusive}
-    broken = sorted(failed - connected)
-    inconclusive -= connected | failed
-    all_nodes = [(node.region, node.name) for node in inventory.nodes]
-    probed = {nodes[index] for index, endpoint in enumerate(matrix.endpoints) if not endpoint.on_host}
-    planned = {region.name for region in plan.regions}
-    planned_nodes = [node for node in all_nodes if node[0] in planned]
-    senders, attempted = [node for node in planned_nodes if node in probed], connected | failed | inconclusive
-    required = required_pairs(matrix.node_sample, senders, senders, attempted)
-    return conclude(
-        expected="pods on any two nodes of different clusters reach each other, control-plane nodes included",
-        examined=len(connected | failed),
-        what=f"ordered cross-cluster node pairs{coverage_note(attempted)}",
-        measured=format_counts(f"{source[0]} -> {target[0]}" for source, target in connected),
-        violations=_truncate(
-            [
-                Finding(
-                    f"{describe_members(sources, all_nodes, 'nodes')} "
-                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
-                    "at least one successful probe between their pods",
-                    "no probe succeeded over any protocol",
-                    view.underlay_hint({(a, b) for a in sources for b in targets}),
-                )
-                for sources, targets in group_pairs(matrix.node_sample, broken, attempted, itemgetter(0))
-            ],
-            "groups of node pairs",
-        ),
-        gaps=[
-            *gap_findings([*inventory.gaps, *matrix.gaps]),
-            *view.agent_gaps(),
-            *(
-                Finding(f"node {qualify_name(node)}", "a probe pod on the node", "no probe pod")
-                for node in planned_nodes
-                if node not in probed
-            ),
-            *(
-                Finding(
-                    f"{describe_members(sources, all_nodes, 'nodes')} "
-                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
-                    "a conclusive probe",
-                    "all probes were inconclusive",
-                )
-                for sources, targets in group_by_location(sorted(inconclusive))
-            ),
-            *_unprobed_nodes(
-                (pair for pair in required if pair[0][0] != pair[1][0] and pair not in attempted),
-                "one to every node of the other clusters, or to a sample of them",
-            ),
-        ],
-        warnings=view.sampling_warnings(),
-    )
-
-
-def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
+def check_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
     """Verify that cross-cluster pod traffic is not subject to SNAT (NET-POD-004)."""
-    view = _MatrixView(matrix)
+    view = MatrixView(matrix)
     nodes: dict[IpAddress | None, str] = {
         node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes
     }
@@ -184,7 +69,7 @@ def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> 
         examined=sum(matrix.observed_sources.values()),
         what=f"source addresses of cross-cluster TCP and UDP probes{view.sample_note}",
         measured=format_values((address for _, _, address in matrix.observed_sources), "listeners saw"),
-        violations=_truncate(
+        violations=truncate(
             [
                 Finding(
                     f"{view.describe(sources)} -> {region}",
@@ -208,57 +93,8 @@ def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> 
     )
 
 
-def judge_tunnel_hops(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
-    """Verify that tunneled traffic takes as many hops between clusters as within one (NET-POD-007)."""
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(
-            "pod traffic takes as many hops between clusters as within a cluster",
-            "cni.encapsulation is none: the routers of the underlay decrement the TTL",
-        )
-    view = _MatrixView(matrix)
-    local_ttls = Counter(ttl for _, _, ttl in _echo_replies(matrix, ProbeScope.INSIDE_CLUSTER))
-    baseline = local_ttls.most_common(1)[0][0] if local_ttls else DIRECT_PATH_TTL
-    replies = _echo_replies(matrix, ProbeScope.BETWEEN_CLUSTERS)
-    deviations = {(source, (target, ttl)): None for source, target, ttl in replies if ttl != baseline}
-    violations = []
-    for sources, results in group_by_location(deviations):
-        by_ttl: defaultdict[int, list[int]] = defaultdict(list)
-        for target, ttl in results:
-            by_ttl[ttl].append(target)
-        violations += [
-            Finding(
-                f"{view.describe(sources)} -> {view.describe(targets)}",
-                f"echo replies with TTL {baseline}, as within a cluster",
-                f"TTL {ttl}",
-                "extra hops: packets are routed through a gateway instead of a node-to-node tunnel"
-                if ttl < baseline
-                else "a device closer than the target pod replies on its behalf",
-            )
-            for ttl, targets in by_ttl.items()
-        ]
-    return conclude(
-        expected=f"cross-cluster echo replies have TTL {baseline}, as within a cluster",
-        examined=len(replies),
-        what=f"cross-cluster echo replies{view.sample_note}",
-        measured=f"TTL {baseline}",
-        violations=_truncate(violations, "groups of pod pairs"),
-        gaps=gap_findings(matrix.gaps) + view.agent_gaps() + view.measurement_gaps(ProbeProtocol.ICMP),
-    )
-
-
-def _echo_replies(matrix: ReachabilityMatrix, scope: ProbeScope) -> list[tuple[int, int, int]]:
-    """Return (source, target, TTL) for each ICMP echo reply."""
-    probes = matrix.select(scope, ProbeProtocol.ICMP)
-    rows = zip(probes.source, probes.target, probes.ttl, probes.outcome, strict=True)
-    return [
-        (source, target, ttl)
-        for source, target, ttl, outcome in rows
-        if outcome is ProbeOutcome.OPEN and ttl is not None
-    ]
-
-
 @dataclass(frozen=True)
-class _Tally:
+class Tally:
     """The probes of one protocol and scope, with the failures split into conclusive and inconclusive ones."""
 
     protocol: ProbeProtocol
@@ -268,14 +104,7 @@ class _Tally:
     inconclusive: Sequence[Probe]
 
 
-_PROTOCOL_LABELS = {
-    ProbeProtocol.ICMP: "ICMP echo",
-    ProbeProtocol.TCP: "TCP on an arbitrary port",
-    ProbeProtocol.UDP: "UDP",
-}
-
-
-class _MatrixView:
+class MatrixView:
     """Queries on a reachability matrix that the judges share."""
 
     def __init__(self, matrix: ReachabilityMatrix) -> None:
@@ -293,13 +122,15 @@ class _MatrixView:
             and self._healthy[probe.target]
         )
 
-    def tally(self, protocol: ProbeProtocol, scope: ProbeScope) -> _Tally:
+    def tally(self, protocol: ProbeProtocol, scope: ProbeScope) -> Tally:
+        """Sort the probes of a protocol and scope into failed and inconclusive ones."""
         probes = self._matrix.select(scope, protocol)
         failed = [probe for probe in probes.lost if self.is_conclusive(probe)]
         inconclusive = [probe for probe in probes.lost if not self.is_conclusive(probe)]
-        return _Tally(protocol, scope, probes, failed, inconclusive)
+        return Tally(protocol, scope, probes, failed, inconclusive)
 
     def describe(self, endpoints: Iterable[int]) -> str:
+        """Name the pods at these endpoint indices."""
         indices = list(endpoints)
         if len(indices) == 1:
             return describe_endpoint(self._matrix.endpoints[indices[0]])
@@ -309,9 +140,9 @@ class _MatrixView:
     def _pods(self) -> list[NodeKey]:
         return [self._key(index) for index in range(len(self.regions)) if not self._on_host[index]]
 
-    def violations(self, tally: _Tally) -> list[Finding]:
+    def violations(self, tally: Tally) -> list[Finding]:
         """Return one violation per group of pods that fail to reach the same targets."""
-        outcomes: defaultdict[_Pair, list[Probe]] = defaultdict(list)
+        outcomes: defaultdict[Pair, list[Probe]] = defaultdict(list)
         for probe in tally.failed:
             outcomes[probe.source, probe.target].append(probe)
 
@@ -331,7 +162,7 @@ class _MatrixView:
         findings = [finding(sources, targets) for sources, targets in groups[:MAX_FINDINGS]]
         return findings + _overflow(len(groups), "groups of pod pairs")
 
-    def inconclusive_gaps(self, tally: _Tally) -> list[Finding]:
+    def inconclusive_gaps(self, tally: Tally) -> list[Finding]:
         """Return one gap per source pod with inconclusive probes."""
         by_source = Counter(probe.source for probe in tally.inconclusive)
         details = {probe.source: probe.detail for probe in tally.inconclusive}
@@ -359,7 +190,7 @@ class _MatrixView:
             for (a, b), number in sorted(missing.items())
         ]
 
-    def coverage_gaps(self, tally: _Tally, plan: Plan) -> list[Finding]:
+    def coverage_gaps(self, tally: Tally, plan: Plan) -> list[Finding]:
         """Return gaps for the cross-cluster pod pairs, or in a sample the node pairs, that were not probed."""
         if self._matrix.sampling:
             return [*gap_findings(self._matrix.gaps), *self.agent_gaps(), *self.sampling_gaps(tally, plan)]
@@ -397,7 +228,7 @@ class _MatrixView:
             return []
         return [f"not every pod pair was probed{self.sample_note}: a fault of a single pair may go undetected"]
 
-    def sampling_gaps(self, tally: _Tally, plan: Plan) -> list[Finding]:
+    def sampling_gaps(self, tally: Tally, plan: Plan) -> list[Finding]:
         """Return gaps for the node pairs in scope that the sample omits."""
         if not self._matrix.sampling:
             return []
@@ -408,9 +239,10 @@ class _MatrixView:
         probed = {(self._key(a, node=True), self._key(b, node=True)) for a, b in tally.probes.pairs}
         required = required_pairs(self._matrix.node_sample, list(pods), list(pods), probed)
         missing = ((a, b) for a, b in required if (a, b) not in probed and scope_of(pods[a], pods[b]) is tally.scope)
-        return _unprobed_nodes(missing, "a sample that covers these nodes")
+        return unprobed_nodes(missing, "a sample that covers these nodes")
 
     def retry_warnings(self) -> list[str]:
+        """Return a remark for each agent that did not start at the first attempt."""
         endpoints = self._matrix.endpoints
         return [
             f"starting the agent in {describe_endpoint(endpoints[agent.endpoint])} "
@@ -460,7 +292,7 @@ class _MatrixView:
                     reached.setdefault(pair, False)
         return reached
 
-    def _likely_cause(self, pairs: Sequence[_Pair], tally: _Tally) -> str | None:
+    def _likely_cause(self, pairs: Sequence[Pair], tally: Tally) -> str | None:
         others = [other for other in ProbeProtocol if other is not tally.protocol]
         working = [other for other in others if self._matrix.select(tally.scope, other).open_pairs.issuperset(pairs)]
         if working:
@@ -492,7 +324,7 @@ def _summarize_failures(probes: Sequence[Probe]) -> str:
     return text + (f" ({details.most_common(1)[0][0]})" if details else "")
 
 
-def _unprobed_nodes(pairs: Iterable[NodePair], expected: str) -> list[Finding]:
+def unprobed_nodes(pairs: Iterable[NodePair], expected: str) -> list[Finding]:
     """Return one gap per source for node pairs that have probe pods but were not probed."""
     missing: defaultdict[NodeKey, list[str]] = defaultdict(list)
     for source, target in pairs:
@@ -503,7 +335,8 @@ def _unprobed_nodes(pairs: Iterable[NodePair], expected: str) -> list[Finding]:
     ]
 
 
-def _truncate(findings: list[Finding], what: str) -> list[Finding]:
+def truncate(findings: list[Finding], what: str) -> list[Finding]:
+    """Keep `MAX_FINDINGS` findings, and add one that counts the rest."""
     return findings[:MAX_FINDINGS] + _overflow(len(findings), what)
 
 

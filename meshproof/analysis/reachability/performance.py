@@ -1,193 +1,18 @@
-"""Judge pod latency, jitter and throughput against the node-to-node baseline, the budgets and other node pairs."""
+"""The limits for pod latency and throughput, relative to the node-to-node baseline."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from statistics import median
 
-from meshproof.analysis.reachability.localization import localize
-from meshproof.analysis.reachability.node_pairs import (
-    group_by_regions,
-    in_underlay,
-    path_layer,
-    unanswered,
-    unmeasured_regions,
-)
-from meshproof.model.facts import NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
-from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import pluralize
-from meshproof.model.layer import Layer
-from meshproof.model.plan import Budgets, Plan
+from meshproof.model.facts import NodePair, RttSample, ThroughputSample
+from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 RTT_SPREAD_RATIO = 0.25
 """Paths between distant regions differ by more than a fixed budget."""
-
-_RECEIVER_LIMITED = "the receiving probe pod did not read fast enough; its node may be short of CPU"
-
-
-def judge_rtt_overhead(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify that the lowest pod RTT exceeds that of the slower node flows by at most the budget (NET-POD-012)."""
-    budget = plan.budgets.rtt_overhead
-    violations: list[Finding] = []
-    gaps = gap_findings(performance.gaps, "pairs") + _unmeasured(plan, performance.pairs)
-    overheads: list[timedelta] = []
-    for pair in performance.pairs:
-        if pair.rtt_overhead is None or pair.pod_rtt is None or pair.node_rtt is None:
-            gaps.append(Finding(_subject(pair), "pod and node RTT", pair.detail or "not measured"))
-            continue
-        overhead = timedelta(seconds=pair.rtt_overhead)
-        overheads.append(overhead)
-        if overhead > budget:
-            violations.append(
-                Finding(
-                    _subject(pair),
-                    f"at most {_ms(budget)} above the node RTT of {_ms(pair.node_rtt)}",
-                    f"pod RTT {_ms(pair.pod_rtt)}, overhead {_ms(overhead)} in the fastest of {pair.samples} probes",
-                    "pod traffic takes a longer path, or a node on the path is overloaded",
-                )
-            )
-    return conclude(
-        expected=f"inter-region pod latency exceeds node latency by at most {_ms(budget)}",
-        examined=len(overheads),
-        measured=f"highest RTT overhead {_ms(max([timedelta(0), *overheads]))}, budget {_ms(budget)}",
-        what="ordered region pairs",
-        violations=violations,
-        gaps=gaps,
-    )
-
-
-def judge_throughput(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify that pod throughput reaches the planned fraction of node throughput (NET-POD-013)."""
-    min_ratio = plan.budgets.throughput_ratio
-    violations: list[Finding] = []
-    gaps = gap_findings(performance.gaps, "pairs") + _unmeasured(plan, performance.pairs)
-    ratios: list[float] = []
-    for pair in performance.pairs:
-        if pair.pod_throughput is None or not pair.node_throughput:
-            gaps.append(Finding(_subject(pair), "pod and node throughput", pair.detail or "not measured"))
-            continue
-        ratio = pair.pod_throughput / pair.node_throughput
-        ratios.append(ratio)
-        if ratio < min_ratio <= (pair.pod_ceiling or 0) / pair.node_throughput:
-            gaps.append(Finding(_subject(pair), "pod throughput", _RECEIVER_LIMITED))
-        elif ratio < min_ratio:
-            violations.append(
-                Finding(
-                    _subject(pair),
-                    f"at least {min_ratio:.0%} of the {_mb(pair.node_throughput)} between nodes",
-                    f"{_mb(pair.pod_throughput)}, {ratio:.0%} of node throughput",
-                    "encapsulation without offload, fragmentation, or traffic shaping on the tunnel device",
-                )
-            )
-    return conclude(
-        expected=f"inter-region pod throughput is at least {min_ratio:.0%} of node throughput",
-        examined=len(ratios),
-        measured=f"at least {min(ratios, default=0):.0%} of node throughput, {min_ratio:.0%} required",
-        what="ordered region pairs",
-        violations=violations,
-        gaps=gaps,
-    )
-
-
-def judge_latency(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify the 99th percentile of the RTT against its budget, and each median against its peers (NET-POD-017)."""
-    budgets, samples = plan.budgets, _with_rtts(performance)
-    limits, absolute = rtt_limits(budgets, samples), _microseconds(budgets.rtt)
-    expected = f"p99 at most {_ms(budgets.rtt)}"
-    violations = _slow_places(performance, lambda sample: absolute, 0.01, expected, "a longer route, or queuing")
-    violations = violations or _slow_places(
-        performance,
-        lambda sample: limits.get(sample.pair.regions, absolute),
-        0.5,
-        f"a median within {_ms(budgets.rtt_spread)} or {RTT_SPREAD_RATIO:.0%} of other pairs of the same regions",
-        "a detour, or a queue on that node or link",
-    )
-    by_regions = group_by_regions((sample.pair, rtt) for sample in samples for rtt in sample.microseconds)
-    return conclude(
-        expected=f"pod RTT has a {expected}, and no node pair is slower than its peers",
-        examined=len(samples),
-        what="node pairs",
-        measured="; ".join(f"{name}: {_percentiles(rtts)}" for name, rtts in by_regions.items()),
-        violations=violations,
-        gaps=_rtt_gaps(plan, performance),
-    )
-
-
-def judge_jitter(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify the 90th percentile of the delay variation, which is the RTT minus the pair's minimum (NET-POD-018)."""
-    budget, samples = plan.budgets.jitter, _with_rtts(performance)
-    expected = f"90% of the round trips within {_ms(budget)} of the fastest"
-    variations = group_by_regions(
-        (sample.pair, rtt - fastest)
-        for sample in samples
-        for fastest in [min(sample.microseconds)]
-        for rtt in sample.microseconds
-    )
-    return conclude(
-        expected=f"each node pair has {expected}",
-        examined=len(samples),
-        what="node pairs",
-        measured="; ".join(
-            f"{name}: p90 {_ms(percentile(values, 90) / 1e6)} of {len(values)}" for name, values in variations.items()
-        ),
-        violations=_slow_places(
-            performance,
-            lambda sample: min(sample.microseconds) + _microseconds(budget),
-            0.1,
-            expected,
-            "a queue that fills and drains, or parallel paths of different length",
-        ),
-        gaps=_rtt_gaps(plan, performance),
-    )
-
-
-def judge_node_throughput(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify the throughput of every node pair against the budget and against its peers (NET-POD-019)."""
-    budgets = plan.budgets
-    samples = {sample.pair: sample for sample in performance.transfers if not sample.pair.on_host}
-    hosts = {replace(each.pair, on_host=False): each for each in performance.transfers if each.pair.on_host}
-    limits = throughput_limits(budgets, samples.values())
-    slow = {pair for pair, each in samples.items() if each.ceiling < limits[pair] and each.transfers > 1}
-    undecided = {pair for pair, each in samples.items() if pair not in slow and each.steady < limits[pair]}
-    violations = []
-    for place in localize({pair: (pair in slow, 1) for pair in samples if pair not in undecided}):
-        found = [samples[pair] for pair in place.pairs]
-        underlay = any(hosts[pair].ceiling < limits[pair] for pair in place.pairs if pair in hosts)
-        stalled = all(sample.stalled for sample in found)
-        violations.append(
-            Finding(
-                place.name,
-                f"at least {_mbit(min(limits[pair] for pair in place.pairs))}",
-                f"{_mbit(median(each.rate for each in found))} on {pluralize(len(found), 'node pair')} "
-                f"(best of {min(each.transfers for each in found)} transfers each)",
-                "full-size TCP segments are dropped" if stalled else "traffic shaping, a saturated link or packet loss",
-                Layer.MTU if stalled else path_layer(underlay),
-            )
-        )
-    unclear = localize({pair: (pair in undecided, 1) for pair in samples})
-    rates = group_by_regions((pair, sample.rate) for pair, sample in samples.items())
-    return conclude(
-        expected=f"each node pair carries at least {budgets.throughput_mbps} Mbit/s, and "
-        f"{budgets.peer_throughput_ratio:.0%} of the median of its peers",
-        examined=len(samples),
-        what="node pairs",
-        measured="with slow start, "
-        + "; ".join(
-            f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
-            for name, values in rates.items()
-        ),
-        violations=violations,
-        gaps=[
-            *gap_findings(performance.gaps, "throughput"),
-            *(Finding(place.name, "throughput", "slow, but not shown to be the path") for place in unclear),
-            *unmeasured_regions(plan, samples),
-        ],
-    )
 
 
 def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> dict[NodePair, float]:
@@ -210,8 +35,8 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
     samples = [sample for sample in samples if sample.microseconds]
     limits, counts = rtt_limits(budgets, samples), Counter[NodePair]()
     for sample in samples:
-        jitter = min(sample.microseconds) + _microseconds(budgets.jitter)
-        limit = min(limits[sample.pair.regions], _microseconds(budgets.rtt), jitter)
+        jitter = min(sample.microseconds) + to_microseconds(budgets.jitter)
+        limit = min(limits[sample.pair.regions], to_microseconds(budgets.rtt), jitter)
         counts.update(sample.pair for rtt in sample.microseconds if rtt > limit)
     return [pair for pair, _ in counts.most_common()]
 
@@ -222,66 +47,10 @@ def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str
     for sample in samples:
         medians[sample.pair.regions].append(median(sample.microseconds))
     references = {regions: percentile(values, 25) for regions, values in medians.items()}
-    spread = _microseconds(budgets.rtt_spread)
+    spread = to_microseconds(budgets.rtt_spread)
     return {regions: rtt + max(spread, RTT_SPREAD_RATIO * rtt) for regions, rtt in references.items()}
 
 
-def _slow_places(
-    performance: PathPerformance, limit: Callable[[RttSample], float], share: float, expected: str, cause: str
-) -> list[Finding]:
-    """Return the places where significantly more than `share` of the round trips exceed their limit."""
-    samples = {sample.pair: sample for sample in performance.rtts if sample.microseconds}
-    cells = {
-        pair: (sum(map(float(limit(sample)).__lt__, sample.microseconds)), len(sample.microseconds))
-        for pair, sample in samples.items()
-    }
-    findings = []
-    for place in localize({pair: cell for pair, cell in cells.items() if not pair.on_host}, share, directed=False):
-        rtts = [rtt for pair in place.pairs for rtt in samples[pair].microseconds]
-        observed = f"{place.failures} of {place.trials} round trips over the limit; {_percentiles(rtts)}"
-        findings.append(Finding(place.name, expected, observed, cause, path_layer(in_underlay(place, cells, share))))
-    return findings
-
-
-def _with_rtts(performance: PathPerformance) -> list[RttSample]:
-    return [sample for sample in performance.rtts if sample.microseconds and not sample.pair.on_host]
-
-
-def _rtt_gaps(plan: Plan, performance: PathPerformance) -> list[Finding]:
-    answered = {sample.pair: bool(sample.microseconds) for sample in performance.rtts if not sample.pair.on_host}
-    return gap_findings(performance.gaps, "latency") + unanswered(plan, answered, "no TCP handshake completed")
-
-
-def _percentiles(microseconds: Sequence[float]) -> str:
-    values = ", ".join(f"p{rank} {_ms(percentile(microseconds, rank) / 1e6)}" for rank in (50, 99))
-    return f"{values} of {len(microseconds)}"
-
-
-def _microseconds(time: timedelta) -> float:
+def to_microseconds(time: timedelta) -> float:
+    """Convert a duration to the unit of the latency samples."""
     return time / timedelta(microseconds=1)
-
-
-def _mbit(bytes_per_second: float) -> str:
-    return f"{bytes_per_second * 8 / 1e6:.{0 if bytes_per_second > 1e6 else 2}f} Mbit/s"
-
-
-def _subject(pair: RegionPairPerformance) -> str:
-    return f"{pair.source_region} -> {pair.target_region}"
-
-
-def _unmeasured(plan: Plan, pairs: Iterable[RegionPairPerformance]) -> list[Finding]:
-    measured = {(pair.source_region, pair.target_region) for pair in pairs}
-    return [
-        Finding(f"{a.name} -> {b.name}", "a measurement", "not measured")
-        for a, b in plan.ordered_pairs()
-        if (a.name, b.name) not in measured
-    ]
-
-
-def _ms(time: float | timedelta) -> str:
-    seconds = time.total_seconds() if isinstance(time, timedelta) else time
-    return f"{seconds * 1000:.2f} ms".replace(".00 ", " ")
-
-
-def _mb(bytes_per_second: float) -> str:
-    return f"{bytes_per_second / 1e6:.3g} MB/s"

@@ -124,7 +124,7 @@ def build_timeline(history: ConvergenceHistory) -> tuple[TimelineEntry, ...]:
     return tuple(entries)
 
 
-def judge_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
+def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
     """Verify that all observers converged on each change within its budget, and that all invariants held.
 
     The convergence time is an upper bound: it ends with the response to the first of the final run of matching samples.

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
 
-from meshproof.model.cidr import covers, overlaps, parse_ipv4
+from meshproof.model.cidr import PrefixTable, covers, overlaps, parse_ipv4
 from meshproof.model.facts import Addressing, FibRoute, Inventory, Node, RibRoute
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
 
@@ -136,3 +136,8 @@ def planned_nodes(plan: Plan, inventory: Inventory) -> list[Node]:
     """Return the nodes in the plan's regions."""
     names = {region.name for region in plan.regions}
     return [node for node in inventory.nodes if node.region in names]
+
+
+def prefix_table(routes: Iterable[FibRoute]) -> PrefixTable[FibRoute]:
+    """Index a node's FIB. The default route is omitted because it leads out of the mesh."""
+    return PrefixTable((route.prefix, route) for route in routes if route.prefix.prefixlen)

@@ -22,6 +22,9 @@ JITTER_S = 2.0
 MIN_ACKS = 5
 """The acknowledgements needed to show availability. One or two may come from a connection not yet affected."""
 
+MIN_WRITE_ATTEMPTS = 3
+"""The unacknowledged write attempts needed to conclude that a region accepts none."""
+
 
 class AccessType(str, Enum):
     """Reads and writes are measured separately because an outage can stop either alone."""

@@ -11,12 +11,8 @@ from meshproof.analysis.routing.expected import list_border_nodes
 from meshproof.model.facts import Inventory, Node, PortRole, ProbeEndpoint, Service
 from meshproof.model.fleet import VantageKind
 from meshproof.model.formatting import NodeKey
-from meshproof.model.plan import Cni, Plan
-from meshproof.model.sampling import (
-    NodePair,
-    NodeSample,
-    select_pairs,
-)
+from meshproof.model.plan import Cni, Encapsulation, Plan
+from meshproof.model.sampling import NodePair, NodeSample, select_pairs
 from meshproof.model.verdict import Finding, Verdict, not_applicable, not_tested
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
@@ -37,6 +33,10 @@ PORTS = {
 
 ADMIN_PORT_ROLES = (PortRole.SSH, PortRole.API_SERVER)
 INTERNAL_PORT_ROLES = (PortRole.KUBELET, PortRole.ETCD, PortRole.BGP, PortRole.TYPHA, PortRole.HEALTH)
+
+ENCAPSULATION_NAMES = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
+NO_ENCAPSULATION = "cni.encapsulation is none"
+ENCRYPTED = "cni.encryption hides the tunnel from the underlay; see NET-MTU-012"
 
 
 @dataclass(frozen=True)

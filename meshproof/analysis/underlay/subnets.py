@@ -8,7 +8,12 @@ from ipaddress import IPv4Network
 
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import CloudNetworks, CloudRoute, Instance, Inventory, RouteTable, SecurityGroup
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.plan import Plan, RegionPlan
+from meshproof.model.verdict import Finding
+
+AZURE_DEFAULT_BLACKHOLES = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
 
 
 def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) -> CloudNetworks:
@@ -85,3 +90,34 @@ def longest_prefix_matches(
                 rest.append(part)
         unmatched = rest
     yield from ((part, None) for part in unmatched)
+
+
+def route_tables(
+    plan: Plan, networks: CloudNetworks, *, pods: bool = False
+) -> tuple[list[tuple[RegionPlan, RouteTable]], list[Finding]]:
+    """Return the tables of the node and, optionally, pod subnets, and a violation for each subnet without one."""
+    tables, violations = {}, []
+    observed = {table.region for table in networks.route_tables}
+    for region in (each for each in plan.regions if each.name in observed):
+        for subnet in (cluster_subnets if pods else node_subnets)(region, networks):
+            if table := route_table_of(networks, region.name, subnet):
+                tables[table] = region
+            else:
+                violations.append(_missing_route_table(networks, region, subnet))
+    return [(region, table) for table, region in tables.items()], violations
+
+
+def _missing_route_table(networks: CloudNetworks, region: RegionPlan, subnet: IPv4Network) -> Finding:
+    tables = [table.name for table in networks.route_tables if table.region == region.name]
+    return Finding(
+        f"{region.name}: subnet {subnet}",
+        "an associated route table",
+        f"none of {format_list(tables)} is associated with it",
+        "the subnet falls back to the VPC's main table, which has no peering routes",
+    )
+
+
+def cloud_gaps(plan: Plan, networks: CloudNetworks, *parts: str) -> list[Finding]:
+    """Return the gaps in route tables and in the named fields of the cloud facts."""
+    seen = {table.region for table in networks.route_tables}
+    return gap_findings(networks.gaps, "route_tables", *parts) + missing_region_gaps(plan, seen, "its route tables")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from meshproof.analysis.control_plane.datastore import ETCD_ROLE
+from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.cli.draft.cidrs import IPV6_PODS, estimate_cidrs, has_ipv6_pods, read_addresses
 from meshproof.cli.draft.cni import read_cni
 from meshproof.cli.draft.database import database_section, locality_region, read_database

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any, TypeVar
 
-from meshproof.analysis.dns.config import zone_of
+from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import THROTTLED, explain_refusal

@@ -13,7 +13,7 @@ from statistics import fmean
 from threading import Event
 from typing import TYPE_CHECKING
 
-from meshproof.analysis.dns.config import zone_of
+from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
 from meshproof.model.facts import (
     POSTGRESQL,

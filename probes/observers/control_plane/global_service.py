@@ -13,7 +13,7 @@ from typing import Any
 
 from tenacity import wait_exponential
 
-from meshproof.analysis.control_plane.global_services import ready_remotes
+from meshproof.analysis.cni_state import ready_remotes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster

@@ -14,10 +14,9 @@ from ipaddress import IPv4Address
 from itertools import product
 from typing import Any
 
-from meshproof.analysis.dns.config import namespace_of, zone_of
 from meshproof.analysis.dns.coredns import RELOAD_S, reload_interval, zone_forwards
 from meshproof.analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward
-from meshproof.analysis.dns.zones import headless_name, shared_zone, zone_namespace
+from meshproof.analysis.dns.zones import headless_name, namespace_of, shared_zone, zone_namespace, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -57,6 +56,7 @@ from meshproof.probes.observers.dns.discovery import (
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.observers.load_balancers import balancer_addresses
+from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime.agent_client import run_operation
@@ -138,6 +138,7 @@ class DnsObjects:
     gaps: tuple[Gap, ...] = ()
 
 
+@observer("dns")
 def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = mesh.fleet.plan

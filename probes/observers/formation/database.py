@@ -22,11 +22,13 @@ from meshproof.probes.database import large_rows
 from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.formation.workloads import read_pod
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.tls.secrets import read_ca_bundle
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
+@observer("database", phase=Phase.IMMEDIATE, needs_database=True)
 def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
     """Collect the database's status and, for CockroachDB, the result of a second init.
 

@@ -34,7 +34,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.observers.formation.capacity import CPU, MEMORY, read_node_capacities
-from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.observer import merge_facts, observer
 from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -48,6 +48,7 @@ DEFAULT_GRACE_S = 30.0
 """The default of `terminationGracePeriodSeconds`."""
 
 
+@observer("workloads", needs_database=True)
 def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
     """List all kinds in all clusters concurrently. API errors become gaps."""
     plan = mesh.fleet.plan

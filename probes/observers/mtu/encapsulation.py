@@ -47,6 +47,7 @@ from meshproof.model.sampling import (
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.observers.mtu.capture import capture_filter, ciphertext_filter, dissect, encode_pcap
 from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
+from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.routing.kernel import READ_DEVICES
 from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime.agent_client import Operation, column, run_probe
@@ -117,6 +118,7 @@ class Injection:
     number: int
 
 
+@observer("encapsulation", after=["loss"], cross_region=True)  # its UDP echoes would fill the capture buffers
 def observe_encapsulation(mesh: Mesh, probe_set: ProbeSet) -> EncapsulationFacts:
     """Capture marked probes and send crafted packets, as far as capabilities allow. Probe errors become gaps."""
     if mesh.fleet.plan.encrypted:

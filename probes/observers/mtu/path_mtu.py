@@ -17,6 +17,7 @@ from meshproof.model.sampling import (
     remote_targets,
 )
 from meshproof.probes.observers.mtu.database_pods import observe_database_pods
+from meshproof.probes.observers.observer import observer
 from meshproof.probes.runtime.agent_client import AgentRun, run_agent
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
@@ -46,6 +47,7 @@ class TransferSpec:
     target: ProbePod
 
 
+@observer("mtu", after=["loss"], cross_region=True)  # bulk transfers cause loss of their own
 def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
     """Run all PMTU searches concurrently, then one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))

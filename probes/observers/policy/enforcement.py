@@ -13,6 +13,7 @@ from meshproof.analysis.policy.judges.predicted import PolicyPredictor
 from meshproof.model.facts import Enforcement, Gap, PeerKind
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
+from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
 from meshproof.probes.observers.policy.flows import await_flows, probe_flows, unsent
 from meshproof.probes.observers.policy.ipv6 import merge_families, probe_ipv6
@@ -28,6 +29,7 @@ from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
+@observer("enforcement", cross_region=True)
 def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
     if mesh.fleet.plan.policy is None or Capability.POLICY not in mesh.fleet.capabilities:

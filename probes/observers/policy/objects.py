@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.policy.judges.labels import database_pods
+from meshproof.analysis.policy.judges.intent import database_pods
 from meshproof.analysis.policy.model import Engine
 from meshproof.analysis.policy.read import AGENTS
 from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
@@ -34,7 +34,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import Cni, DatabasePlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
-from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.observer import Phase, merge_facts, observer
 from meshproof.probes.observers.policy.admission import dry_run_policies
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
@@ -71,6 +71,7 @@ _NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/
 _TERMINAL_PHASES = ("Succeeded", "Failed")
 
 
+@observer("policies", phase=Phase.SNAPSHOT)
 def observe_policies(mesh: Mesh, _probe_set: ProbeSet) -> Policies:
     """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
     plan, policies = mesh.fleet.plan, read_policies(mesh)

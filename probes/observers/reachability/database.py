@@ -29,6 +29,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan
 from meshproof.probes.observers.database_pods import MemberPod, list_members
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.runtime.agent_client import Operation
@@ -49,6 +50,7 @@ SSL_REQUEST = struct.pack("!II", 8, 80877103)
 Node = tuple[str, str]
 
 
+@observer("database_ports", after=["mtu"], cross_region=True, needs_database=True)
 def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
     """Exchange full-size segments from every node with the ports that the policy intent opens to clients."""
     clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())
@@ -114,6 +116,7 @@ def payload_request(database: DatabasePlan, port: int) -> dict[str, Any]:
     return {"request": (struct.pack("!I", 4 + len(body)) + body).hex(), "response": REQUEST_BYTES}
 
 
+@observer("database_routes", phase=Phase.IMMEDIATE)
 def observe_database_routes(mesh: Mesh, probe_set: ProbeSet) -> DatabaseRoutes:
     """Ask every node's kernel how it routes TCP to the database's ports: its own, and that of its pods."""
     prober, ports = PairProber(mesh, probe_set), database_of(mesh.fleet.plan).ports

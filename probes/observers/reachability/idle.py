@@ -8,6 +8,7 @@ from datetime import timedelta
 from meshproof.analysis.reachability.node_pairs import plan_pairs
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, IdleConnections, IdleSample, NodePair
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PairProber, Results
 from meshproof.probes.runtime.agent_client import Operation, run_operation
 from meshproof.probes.runtime.deploy import POD_TTL
@@ -31,6 +32,7 @@ def open_idle_connections(mesh: Mesh, probe_set: ProbeSet) -> float:
     return min((float(results[0].get("age", 0)) for _, results in held), default=0.0)
 
 
+@observer("idle", phase=Phase.LAST, after=["performance"])
 def observe_idle(mesh: Mesh, probe_set: ProbeSet) -> IdleConnections:
     """Wait until the connections have been idle for the plan's `soak`, then send data on them."""
     if soak := mesh.fleet.plan.soak:
@@ -55,6 +57,7 @@ def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
     return prober.run("idle connections", planned + prober.between_hosts(planned), operations, AGENT_TIMEOUT)
 
 
+@observer("conntrack", phase=Phase.IMMEDIATE)
 def observe_conntrack(mesh: Mesh, probe_set: ProbeSet) -> Conntrack:
     """Read the conntrack sysctls of every node through its host network probe pod."""
     read = {"op": "read", "files": [f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SETTINGS]}

@@ -7,6 +7,7 @@ from datetime import timedelta
 from math import ceil
 
 from meshproof.model.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.runtime.agent_client import Operation, column
 from meshproof.probes.runtime.mesh import Mesh
@@ -28,6 +29,7 @@ UDP_WINDOW = 18
 """Small enough for the default receive buffer of a listener that all its peers probe while it is not scheduled."""
 
 
+@observer("loss", phase=Phase.IMMEDIATE, cross_region=True)
 def observe_loss(mesh: Mesh, probe_set: ProbeSet) -> PacketLoss:
     """Sample every planned pair, then take a larger sample where anything was lost. Both samples count."""
     prober = PairProber(mesh, probe_set)

@@ -17,6 +17,7 @@ from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
 )
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
 from meshproof.probes.runtime.deploy import POD_TTL
 from meshproof.probes.runtime.listeners import start_port_listeners
@@ -32,6 +33,7 @@ POD_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP, ProbeProtocol.UDP)
 NODE_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP)
 
 
+@observer("reachability", phase=Phase.IMMEDIATE)
 def observe_reachability(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
     """Run the agent in all probe pods concurrently and return the connectivity matrix.
 

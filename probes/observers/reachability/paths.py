@@ -14,6 +14,7 @@ from meshproof.model.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbePr
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.observers.observer import observer
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
@@ -23,6 +24,7 @@ TRIES = 3
 KINDS = {"dns-udp": ProbeProtocol.UDP, "dns-tcp": ProbeProtocol.TCP}
 
 
+@observer("paths")
 def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     """Query every kube-dns ClusterIP from one pod per region, and connect to the egress target from one per node."""
     plan = mesh.fleet.plan

@@ -13,6 +13,7 @@ from meshproof.analysis.reachability.performance import delayed_pairs, throughpu
 from meshproof.model.facts import Gap, NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.runtime.agent_client import Operation, column
 from meshproof.probes.runtime.mesh import Mesh
@@ -51,6 +52,7 @@ Rtts = Mapping[NodePair, Sequence[int]]
 """Round-trip times in microseconds."""
 
 
+@observer("performance", phase=Phase.LAST, cross_region=True)
 def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     """Measure node pairs that cover every node, and compare a few of each region pair with the host network.
 

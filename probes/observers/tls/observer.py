@@ -12,6 +12,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
 from meshproof.probes.observers.database_pods import MemberPod, list_members
+from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.tls.authentication import observe_authentication
 from meshproof.probes.observers.tls.certificates import describe_certificates
 from meshproof.probes.observers.tls.handshakes import load_certificates
@@ -20,6 +21,7 @@ from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
+@observer("tls", needs_database=True)
 def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
     """Read Secrets and mounted files and probe the database's ports, concurrently. Errors become gaps."""
     plan, access = database_of(mesh.fleet.plan), mesh.fleet.database

@@ -42,6 +42,7 @@ from meshproof.model.sampling import (
     remote_targets,
 )
 from meshproof.probes.observers.inventory import observe_inventory
+from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_probe
 from meshproof.probes.runtime.clocks import estimate_clock_offset
@@ -86,6 +87,7 @@ class _NodeResult:
     gaps: tuple[Gap, ...] = ()
 
 
+@observer("underlay")
 def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
     """Probe from all nodes and external vantage points concurrently. Probe errors become gaps."""
     inventory = observe_inventory(mesh, probe_set)

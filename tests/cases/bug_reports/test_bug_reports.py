@@ -13,13 +13,13 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.analysis.parsers import cilium, kvstoremesh
-from meshproof.gathering.cache import FactCache
 from meshproof.kube.errors import ProbeError
 from meshproof.model import facts
 from meshproof.model.fleet import Fleet
 from meshproof.probes.database.cockroachdb import statements
 from meshproof.probes.observers.cilium import addressing, federation, forwarding, health, kvstore, settings
 from meshproof.probes.observers.cilium.api import AgentPod, CliOutput
+from meshproof.probes.observers.observer import families
 from meshproof.provision.cloud.aws_facts import parse_networks
 from meshproof.storage.facts import facts_file, read_facts
 from tests.cases.harness import ROOT, judge, plan_of, read_case
@@ -43,7 +43,7 @@ class Recording:
         self.plan = recorded(Fleet, self.folder / "fleet.json").plan
 
     def __getattr__(self, family):
-        return recorded(getattr(FactCache, family).kind, facts_file(self.folder / "facts", family))
+        return recorded(families()[family].kind, facts_file(self.folder / "facts", family))
 
     def judge(self, requirement):
         absent = ["bgp" if "cilium" in self.folder.name else "tunnel-map"]

@@ -5,9 +5,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.dns.resolution import judge_short_names
 from meshproof.model.facts import DatabasePodDns, Dns
 from meshproof.probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
+from meshproof.suites.dns.test_resolution import test_short_names_resolve_inside_database_pods
 from tests.topologies import aws_calico
 
 
@@ -27,6 +27,8 @@ def test_unusable_getent_is_inconclusive(tmp_path, getent, outcome, reason):
     command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", "cockroachdb-0.cockroachdb.us-east-1"]
     output = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=True).stdout
     pod = DatabasePodDns("us-east-1", "cockroachdb-0", "us-east-1", IPv4Address("192.168.0.9"), ready=True)
-    verdict = judge_short_names(aws_calico("demo").plan, Dns(members=(read_member(pod, output.splitlines()),)))
+    verdict = test_short_names_resolve_inside_database_pods(
+        aws_calico("demo").plan, Dns(members=(read_member(pod, output.splitlines()),))
+    )
     assert verdict.outcome.value == outcome
     assert reason in verdict.observed

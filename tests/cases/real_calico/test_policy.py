@@ -12,22 +12,31 @@ from pathlib import Path
 import pytest
 
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
-from meshproof.analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports
-from meshproof.analysis.policy.judges.denied import (
-    judge_undeclared_egress,
-    judge_undeclared_ingress,
-    judge_undeclared_ports,
-)
-from meshproof.analysis.policy.judges.propagation import judge_new_connections
 from meshproof.model.facts import Gap, PeerKind, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
 from meshproof.model.plan import DATABASE, Waiver
 from meshproof.model.verdict import Outcome
 from meshproof.model.waivers import apply_waivers
+from meshproof.suites.policy.test_allowed import (
+    test_database_pods_reach_each_other_on_the_console_port,
+    test_database_pods_reach_each_other_on_the_sql_port,
+    test_declared_clients_reach_sql,
+)
+from meshproof.suites.policy.test_denied import (
+    check_undeclared_ports,
+    test_undeclared_egress_is_denied,
+    test_undeclared_ingress_is_denied,
+)
+from meshproof.suites.policy.test_propagation import test_policy_applies_to_changed_pods
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.judges.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
 
-DENY_JUDGES = (judge_undeclared_ports, judge_undeclared_ingress, judge_undeclared_egress)
-ALLOW_JUDGES = (judge_database_ports, judge_console_port, judge_clients, judge_new_connections)
+DENY_JUDGES = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
+ALLOW_JUDGES = (
+    test_database_pods_reach_each_other_on_the_sql_port,
+    test_database_pods_reach_each_other_on_the_console_port,
+    test_declared_clients_reach_sql,
+    test_policy_applies_to_changed_pods,
+)
 
 
 def captured(file, kind):
@@ -153,7 +162,7 @@ def test_static_network_sets_are_inconclusive(judge):
 
 def test_missing_database_network_set_is_violated():
     policies = world.without(facts(), "objects", lambda item: item.name == f"cockroachdb-of-{WEST}")
-    assert judge_database_ports(PLAN, policies, unlisted()).outcome is Outcome.VIOLATED
+    assert test_database_pods_reach_each_other_on_the_sql_port(PLAN, policies, unlisted()).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize("while_probing", [False, True])
@@ -167,8 +176,10 @@ def test_controller_managed_network_sets_match_probes(while_probing):
 def test_stale_set_member_is_violated_unless_terminating():
     stale = world.address(MIDDLE, 200)
     policies = facts(extra_cidrs=[f"{stale}/32"])
-    assert f"address {stale}) ->" in judge_undeclared_ingress(PLAN, policies, probed()).observed
-    assert judge_undeclared_ingress(PLAN, replace(policies, transient=(stale,)), probed()).outcome is Outcome.MET
+    assert f"address {stale}) ->" in test_undeclared_ingress_is_denied(PLAN, policies, probed()).observed
+    assert (
+        test_undeclared_ingress_is_denied(PLAN, replace(policies, transient=(stale,)), probed()).outcome is Outcome.MET
+    )
 
 
 @pytest.mark.parametrize("part", ["objects", "endpoints", "namespaces", "accounts", "services", "settings"])
@@ -190,12 +201,15 @@ def test_unmodelled_policy_requires_confirmed_witness():
     extra_objects = [stored(region, admin) for region in REGIONS]
     assert (
         "AdminNetworkPolicy guard"
-        in judge_undeclared_ingress(PLAN, facts(extra_objects=extra_objects), probed()).observed
+        in test_undeclared_ingress_is_denied(PLAN, facts(extra_objects=extra_objects), probed()).observed
     )
     policies = facts(policy("policy-with-holes.json"), extra_objects=extra_objects)
-    assert judge_undeclared_ingress(PLAN, policies, probed()).outcome is Outcome.INCONCLUSIVE
+    assert test_undeclared_ingress_is_denied(PLAN, policies, probed()).outcome is Outcome.INCONCLUSIVE
     probe = WitnessProbe(EAST, "ingress", "gnp/default.crdb-geography-isolation/ingress/2", False, True, "a -> b")
-    assert judge_undeclared_ingress(PLAN, policies, replace(probed(), witnesses=(probe,))).outcome is Outcome.VIOLATED
+    assert (
+        test_undeclared_ingress_is_denied(PLAN, policies, replace(probed(), witnesses=(probe,))).outcome
+        is Outcome.VIOLATED
+    )
 
 
 def after_waiving(accepted, later):
@@ -212,7 +226,7 @@ def with_egress(*destinations):
 def test_waiver_excludes_other_rules_and_ports():
     backups = {"nets": ["198.51.100.20/32"], "ports": [443]}
     accepted, *later = (
-        judge_undeclared_egress(PLAN, with_egress(*rules), probed())
+        test_undeclared_egress_is_denied(PLAN, with_egress(*rules), probed())
         for rules in ([backups], [backups, {"nets": ["203.0.113.0/24"]}], [backups | {"ports": [22, 443]}])
     )
     assert after_waiving(accepted, accepted) is Outcome.WAIVED
@@ -221,5 +235,5 @@ def test_waiver_excludes_other_rules_and_ports():
 
 def test_flow_waiver_excludes_enforcement_failure():
     results = world.with_passed(probed(), world.role(EAST), world.find("", PeerKind.OUTSIDE))
-    accepted = judge_undeclared_egress(PLAN, with_egress({}), results)
-    assert after_waiving(accepted, judge_undeclared_egress(PLAN, facts(), results)) is Outcome.VIOLATED
+    accepted = test_undeclared_egress_is_denied(PLAN, with_egress({}), results)
+    assert after_waiving(accepted, test_undeclared_egress_is_denied(PLAN, facts(), results)) is Outcome.VIOLATED

@@ -7,16 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.analysis.addressing.allocation import find_borrowable_address
-from meshproof.analysis.mtu.encapsulation import judge_no_pod_address_leak
 from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
-from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.model.facts import Gap, Pod, ProbeProtocol, RibRoute
 from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico.components import read_datapath
 from meshproof.scenarios.pod_churn import PodChurn
-from meshproof.suites.routing.test_convergence import claim_and_release
+from meshproof.suites.mtu.test_encapsulation import test_no_pod_address_in_outer_headers
+from meshproof.suites.routing.test_convergence import claim_and_release, find_borrowable_address
 from tests.cases.real_calico.captured_mesh import EAST, NODES, OHIO, PLAN, SYNTHETIC, capture, mesh
 from tests.unit.analysis.judges import JUDGES
 from tests.unit.analysis.mtu import test_encapsulation as on_wire
@@ -99,7 +98,7 @@ def test_retained_block_makes_withdrawal_inconclusive():
     churn.start = churn.stop = churn.await_convergence = churn.has_routes = Mock()
     churn.wait_for_block = lambda _, owned, within: owned
     claim_and_release(churn, empty, empty.cidr, (), timedelta(seconds=30))
-    verdict = judge_convergence("", churn.history)
+    verdict = check_convergence("", churn.history)
     assert verdict.outcome is INCONCLUSIVE
     assert "leakGracePeriod" in verdict.observed
 
@@ -213,7 +212,10 @@ def test_cross_subnet_verdict_ignores_local_traffic(declared, traffic, expected)
     packets = [on_wire.plain_packet(on_wire.A, target, marked=False) for target in targets]
     wire = on_wire.build_facts(captures=(on_wire.captured(on_wire.A, extra=packets),))
     addressing = mesh().edit("addressing", "pools", setting(encapsulation_mode="cross-subnet")).addressing
-    assert judge_no_pod_address_leak(replace(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome is expected
+    assert (
+        test_no_pod_address_in_outer_headers(replace(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome
+        is expected
+    )
 
 
 def test_routes_of_vxlan_pools_are_learned_and_not_installed():

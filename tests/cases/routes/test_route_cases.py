@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.routing.routes import judge_remote_routes
 from meshproof.model.cidr import covers
 from meshproof.probes.observers.calico.addressing import read_blocks, read_pool
+from meshproof.suites.routing.test_routes import test_nodes_have_routes_to_all_remote_blocks
 from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import read_case
@@ -85,6 +85,8 @@ def test_names_program_cluster_routes(learned):
     ]
     rib = [route for route in mesh.routing.routes if learned or route.region != upgraded.name or not route.from_bgp]
     forwarding, routing = replace(mesh.forwarding, routes=tuple(fib)), replace(mesh.routing, routes=tuple(rib))
-    verdict = judge_remote_routes(mesh.plan, mesh.inventory, mesh.addressing, forwarding, routing)
+    verdict = test_nodes_have_routes_to_all_remote_blocks(
+        mesh.plan, mesh.inventory, mesh.addressing, forwarding, routing
+    )
     assert f"in {upgraded.name}, and Felix" in verdict.cause
     assert "programClusterRoutes" in verdict.cause

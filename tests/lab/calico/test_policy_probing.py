@@ -4,7 +4,7 @@ import pytest
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.model.facts import PeerKind, ProbeOutcome
-from meshproof.probes.observers import observe
+from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.policy.nodeport_bypass import CLOSED_NODE_PORTS
 from meshproof.probes.observers.policy.removal import observe_removal
 from meshproof.probes.runtime import deploy, preflight

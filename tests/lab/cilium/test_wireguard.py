@@ -8,14 +8,14 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.mtu.encryption import judge_encrypted
 from meshproof.model.fleet import VantageKind
 from meshproof.model.plan import Encryption
 from meshproof.model.verdict import Outcome
-from meshproof.probes.observers import observe
+from meshproof.probes.observers.observer import observe
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.vantage_point import list_vantage_points
+from meshproof.suites.mtu.test_encryption import test_no_cleartext_between_clusters
 
 RULE = "preference 5 ipproto udp dport 8472 lookup 77"
 
@@ -62,7 +62,7 @@ def test_detects_the_one_node_that_sends_cleartext(mesh, nodes, shell, request):
     request.addfinalizer(lambda: deploy.remove(mesh, probes))
 
     def verify():
-        return judge_encrypted(
+        return test_no_cleartext_between_clusters(
             mesh.fleet.plan, *(observe(name, mesh, probes) for name in ("inventory", "encapsulation"))
         )
 

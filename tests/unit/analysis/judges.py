@@ -6,16 +6,54 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import date
 
-from meshproof.analysis.addressing import allocation
-from meshproof.analysis.control_plane import datastore, global_services, health, remote_clusters, sync
-from meshproof.analysis.mtu import path_mtu
-from meshproof.analysis.reachability import egress, leftover_pods, matrix, performance, services
-from meshproof.analysis.routing import bgp, cluster_id, ip_pools, routes
+from meshproof.analysis.reachability import matrix
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome, Verdict
 from meshproof.model.waivers import apply_waivers
+from meshproof.suites.addressing import test_allocation
+from meshproof.suites.control_plane import (
+    test_datastore,
+    test_global_services,
+    test_health,
+)
+from meshproof.suites.control_plane.test_bgp import (
+    test_all_sessions_are_established,
+    test_sessions_are_with_declared_peers,
+)
+from meshproof.suites.control_plane.test_remote_clusters import (
+    test_all_clusters_are_connected,
+    test_mesh_endpoints_are_open,
+    test_remote_clusters_are_configured,
+)
+from meshproof.suites.control_plane.test_sync import test_agents_reach_all_nodes
+from meshproof.suites.mtu import test_path_mtu
+from meshproof.suites.reachability import test_egress, test_leftover_pods, test_matrix, test_performance, test_services
+from meshproof.suites.routing import (
+    test_cluster_id,
+    test_ip_pools,
+    test_routes,
+)
+from meshproof.suites.routing.test_bgp import (
+    test_clusters_have_reflectors,
+    test_ebgp_sessions_are_established,
+    test_full_mesh_is_disabled,
+    test_ibgp_sessions_are_established,
+    test_peer_ips_are_current,
+    test_reflectors_are_redundant,
+)
+from meshproof.suites.routing.test_remote_clusters import (
+    test_agents_are_connected_to_remote_clusters,
+    test_agents_are_healthy,
+    test_clustermesh_apiserver_is_redundant,
+    test_remote_endpoints_are_current,
+)
+from meshproof.suites.routing.test_sync import (
+    test_identities_are_synchronized,
+    test_remote_nodes_are_synchronized,
+    test_tunnel_peers_are_in_node_subnets,
+)
 from tests.unit.analysis.world import World
 
 Judges = Mapping[str, Callable[[World], Verdict]]
@@ -37,88 +75,102 @@ class FaultCase:
 
 
 COMMON: Judges = {
-    "NET-ADDR-001": lambda w: allocation.judge_vpcs_disjoint(w.plan, w.networks),
-    "NET-ADDR-002": lambda w: allocation.judge_subnets_as_planned(w.plan, w.networks),
-    "NET-ADDR-003": lambda w: allocation.judge_pod_cidrs_disjoint(w.plan, w.addressing),
-    "NET-ADDR-004": lambda w: allocation.judge_service_cidrs(w.plan, w.configuration),
-    "NET-ADDR-005": lambda w: allocation.judge_cidrs_disjoint(w.plan, w.addressing, w.configuration),
-    "NET-ADDR-006": lambda w: allocation.judge_pod_addresses(w.plan, w.inventory),
-    "NET-ADDR-007": lambda w: allocation.judge_service_addresses(w.plan, w.inventory),
-    "NET-ADDR-008": lambda w: allocation.judge_node_addresses(w.plan, w.inventory),
-    "NET-ADDR-009": lambda w: allocation.judge_blocks_in_pod_cidr(w.plan, w.addressing),
-    "NET-ADDR-010": lambda w: allocation.judge_block_ownership(w.plan, w.addressing),
-    "NET-ADDR-011": lambda w: allocation.judge_block_sizes(w.plan, w.addressing),
-    "NET-ADDR-012": lambda w: allocation.judge_node_names_unique(w.plan, w.inventory),
-    "NET-ADDR-013": lambda w: allocation.judge_node_count(w.plan, w.inventory),
-    "NET-ROUTE-001": lambda w: cluster_id.judge_cluster_identities(w.plan, w.configuration),
-    "NET-ROUTE-008": lambda w: routes.judge_remote_routes(w.plan, w.inventory, w.addressing, w.forwarding, w.routing),
-    "NET-ROUTE-009": lambda w: routes.judge_next_hops(w.plan, w.inventory, w.addressing, w.forwarding, w.routing),
-    "NET-ROUTE-010": lambda w: routes.judge_tunnel_devices(w.plan, w.inventory, w.addressing, w.forwarding),
-    "NET-ROUTE-011": lambda w: routes.judge_service_routes(
+    "NET-ADDR-001": lambda w: test_allocation.test_vpc_cidrs_do_not_overlap(w.plan, w.networks),
+    "NET-ADDR-002": lambda w: test_allocation.test_subnets_are_in_vpc_cidr(w.plan, w.networks),
+    "NET-ADDR-003": lambda w: test_allocation.test_pod_cidrs_do_not_overlap(w.plan, w.addressing),
+    "NET-ADDR-004": lambda w: test_allocation.test_routed_service_cidrs_do_not_overlap(w.plan, w.configuration),
+    "NET-ADDR-005": lambda w: test_allocation.test_all_cidrs_are_disjoint(w.plan, w.addressing, w.configuration),
+    "NET-ADDR-006": lambda w: test_allocation.test_pod_ips_are_in_pod_cidr(w.plan, w.inventory),
+    "NET-ADDR-007": lambda w: test_allocation.test_cluster_ips_are_in_service_cidr(w.plan, w.inventory),
+    "NET-ADDR-008": lambda w: test_allocation.test_node_ips_are_in_node_subnet(w.plan, w.inventory),
+    "NET-ADDR-009": lambda w: test_allocation.test_blocks_are_in_pod_cidr(w.plan, w.addressing),
+    "NET-ADDR-010": lambda w: test_allocation.test_blocks_have_one_owner(w.plan, w.addressing),
+    "NET-ADDR-011": lambda w: test_allocation.test_blocks_have_the_planned_size(w.plan, w.addressing),
+    "NET-ADDR-012": lambda w: test_allocation.test_node_names_are_unique(w.plan, w.inventory),
+    "NET-ADDR-013": lambda w: test_allocation.test_planned_nodes_are_ready(w.plan, w.inventory),
+    "NET-ROUTE-001": lambda w: test_cluster_id.test_cluster_identifiers_are_unique(w.plan, w.configuration),
+    "NET-ROUTE-008": lambda w: test_routes.test_nodes_have_routes_to_all_remote_blocks(
+        w.plan, w.inventory, w.addressing, w.forwarding, w.routing
+    ),
+    "NET-ROUTE-009": lambda w: test_routes.test_next_hop_is_block_owner(
+        w.plan, w.inventory, w.addressing, w.forwarding, w.routing
+    ),
+    "NET-ROUTE-010": lambda w: test_routes.test_remote_routes_use_the_tunnel(
+        w.plan, w.inventory, w.addressing, w.forwarding
+    ),
+    "NET-ROUTE-011": lambda w: test_routes.test_nodes_have_routes_to_remote_services(
         w.plan, w.inventory, w.configuration, w.forwarding, w.routing
     ),
-    "NET-ROUTE-014": lambda w: ip_pools.judge_outgoing_nat(w.plan, w.addressing),
-    "NET-POD-001": lambda w: matrix.judge_between_clusters(w.plan, w.reachability, ProbeProtocol.ICMP),
-    "NET-POD-002": lambda w: matrix.judge_between_clusters(w.plan, w.reachability, ProbeProtocol.TCP),
-    "NET-POD-003": lambda w: matrix.judge_between_clusters(w.plan, w.reachability, ProbeProtocol.UDP),
-    "NET-POD-004": lambda w: matrix.judge_source_preserved(w.inventory, w.reachability),
-    "NET-POD-005": lambda w: matrix.judge_node_pairs(w.plan, w.inventory, w.reachability),
-    "NET-POD-006": lambda w: matrix.judge_inside_clusters(w.plan, w.reachability),
-    "NET-POD-007": lambda w: matrix.judge_tunnel_hops(w.plan, w.reachability),
-    "NET-POD-008": lambda w: services.judge_remote_services(w.plan, w.paths),
-    "NET-POD-009": lambda w: egress.judge_egress(w.plan, w.inventory, w.paths),
-    "NET-POD-012": lambda w: performance.judge_rtt_overhead(w.plan, w.performance),
-    "NET-POD-013": lambda w: performance.judge_throughput(w.plan, w.performance),
-    "NET-POD-014": lambda w: leftover_pods.judge_no_leftovers(w.plan, w.inventory),
-    "NET-MTU-001": lambda w: path_mtu.judge_mtu_headroom(w.plan, w.mtu),
-    "NET-MTU-002": lambda w: path_mtu.judge_pod_pmtu(w.plan, w.mtu),
-    "NET-MTU-003": lambda w: path_mtu.judge_bulk_transfers(w.plan, w.mtu),
-    "NET-MTU-006": lambda w: path_mtu.judge_same_encapsulation(w.plan, w.inventory, w.addressing, w.components),
-    "NET-MTU-008": lambda w: path_mtu.judge_equal_mtu(w.plan, w.inventory, w.mtu),
-    "NET-MTU-011": lambda w: path_mtu.judge_no_flannel(w.plan, w.inventory, w.forwarding),
-    "MESH-CP-001": lambda w: health.judge_components_healthy(w.plan, w.components),
-    "MESH-CP-014": lambda w: health.judge_same_datapath(w.plan, w.inventory, w.components),
-    "MESH-CP-017": lambda w: health.judge_single_plugin(w.plan, w.inventory, w.components),
+    "NET-ROUTE-014": lambda w: test_ip_pools.test_only_local_pools_masquerade(w.plan, w.addressing),
+    "NET-POD-001": lambda w: test_matrix.check_between_clusters(w.plan, w.reachability, ProbeProtocol.ICMP),
+    "NET-POD-002": lambda w: test_matrix.check_between_clusters(w.plan, w.reachability, ProbeProtocol.TCP),
+    "NET-POD-003": lambda w: test_matrix.check_between_clusters(w.plan, w.reachability, ProbeProtocol.UDP),
+    "NET-POD-004": lambda w: matrix.check_source_preserved(w.inventory, w.reachability),
+    "NET-POD-005": lambda w: test_matrix.check_node_pairs(w.plan, w.inventory, w.reachability),
+    "NET-POD-006": lambda w: test_matrix.check_inside_clusters(w.plan, w.reachability),
+    "NET-POD-007": lambda w: test_matrix.test_tunnel_has_no_extra_hops(w.plan, w.reachability),
+    "NET-POD-008": lambda w: test_services.test_cluster_ips_respond(w.plan, w.paths),
+    "NET-POD-009": lambda w: test_egress.test_pods_reach_the_internet(w.plan, w.inventory, w.paths),
+    "NET-POD-012": lambda w: test_performance.test_latency_overhead_within_budget(w.plan, w.performance),
+    "NET-POD-013": lambda w: test_performance.test_throughput_ratio_within_budget(w.plan, w.performance),
+    "NET-POD-014": lambda w: test_leftover_pods.test_no_test_pods_are_left_behind(w.plan, w.inventory),
+    "NET-MTU-001": lambda w: test_path_mtu.test_pod_mtu_allows_for_overhead(w.plan, w.mtu),
+    "NET-MTU-002": lambda w: test_path_mtu.test_path_mtu_equals_pod_mtu(w.plan, w.mtu),
+    "NET-MTU-003": lambda w: test_path_mtu.test_bulk_transfers_do_not_stall(w.plan, w.mtu),
+    "NET-MTU-006": lambda w: test_path_mtu.test_encapsulation_is_consistent(
+        w.plan, w.inventory, w.addressing, w.components
+    ),
+    "NET-MTU-008": lambda w: test_path_mtu.test_pod_mtu_is_consistent(w.plan, w.inventory, w.mtu),
+    "NET-MTU-011": lambda w: test_path_mtu.test_flannel_is_removed(w.plan, w.inventory, w.forwarding),
+    "MESH-CP-001": lambda w: test_health.test_components_are_healthy(w.plan, w.components),
+    "MESH-CP-014": lambda w: test_health.test_datapaths_match(w.plan, w.inventory, w.components),
+    "MESH-CP-017": lambda w: test_health.test_no_other_cni_plugin(w.plan, w.inventory, w.components),
 }
 
 CALICO_ONLY: Judges = {
-    "NET-ROUTE-002": lambda w: bgp.judge_full_mesh_disabled(w.plan, w.configuration, w.routing),
-    "NET-ROUTE-003": lambda w: bgp.judge_reflectors(w.plan, w.inventory, w.configuration),
-    "NET-ROUTE-004": lambda w: bgp.judge_reflector_redundancy(w.plan, w.inventory),
-    "NET-ROUTE-005": lambda w: bgp.judge_ibgp_sessions(w.plan, w.inventory, w.configuration, w.routing),
-    "NET-ROUTE-006": lambda w: bgp.judge_ebgp_sessions(w.plan, w.inventory, w.configuration, w.routing),
-    "NET-ROUTE-007": lambda w: bgp.judge_peer_addresses(w.plan, w.inventory, w.configuration),
-    "NET-ROUTE-012": lambda w: routes.judge_no_local_service_routes(w.plan, w.inventory, w.forwarding),
-    "NET-ROUTE-013": lambda w: ip_pools.judge_remote_pools(w.plan, w.addressing),
-    "NET-ROUTE-015": lambda w: ip_pools.judge_tunnel_sources(w.plan, w.inventory, w.configuration, w.forwarding),
-    "NET-ROUTE-016": lambda w: routes.judge_exchanged_prefixes(w.plan, w.inventory, w.addressing, w.routing),
-    "NET-ROUTE-018": lambda w: routes.judge_direct_paths(w.plan, w.inventory, w.addressing, w.routing),
-    "MESH-CP-015": lambda w: bgp.judge_sessions_established(w.plan, w.inventory, w.routing),
-    "MESH-CP-016": lambda w: bgp.judge_declared_peers(w.plan, w.inventory, w.configuration, w.routing),
+    "NET-ROUTE-002": lambda w: test_full_mesh_is_disabled(w.plan, w.configuration, w.routing),
+    "NET-ROUTE-003": lambda w: test_clusters_have_reflectors(w.plan, w.inventory, w.configuration),
+    "NET-ROUTE-004": lambda w: test_reflectors_are_redundant(w.plan, w.inventory),
+    "NET-ROUTE-005": lambda w: test_ibgp_sessions_are_established(w.plan, w.inventory, w.configuration, w.routing),
+    "NET-ROUTE-006": lambda w: test_ebgp_sessions_are_established(w.plan, w.inventory, w.configuration, w.routing),
+    "NET-ROUTE-007": lambda w: test_peer_ips_are_current(w.plan, w.inventory, w.configuration),
+    "NET-ROUTE-012": lambda w: test_routes.test_local_service_cidr_has_no_bgp_route(w.plan, w.inventory, w.forwarding),
+    "NET-ROUTE-013": lambda w: test_ip_pools.test_remote_cidrs_have_disabled_pools(w.plan, w.addressing),
+    "NET-ROUTE-015": lambda w: test_ip_pools.test_tunnels_are_accepted_from_remote_nodes_only(
+        w.plan, w.inventory, w.configuration, w.forwarding
+    ),
+    "NET-ROUTE-016": lambda w: test_routes.test_only_planned_prefixes_are_exchanged(
+        w.plan, w.inventory, w.addressing, w.routing
+    ),
+    "NET-ROUTE-018": lambda w: test_routes.test_best_paths_are_direct(w.plan, w.inventory, w.addressing, w.routing),
+    "MESH-CP-015": lambda w: test_all_sessions_are_established(w.plan, w.inventory, w.routing),
+    "MESH-CP-016": lambda w: test_sessions_are_with_declared_peers(w.plan, w.inventory, w.configuration, w.routing),
 }
 
 CILIUM_ONLY: Judges = {
-    "NET-ROUTE-004": lambda w: remote_clusters.judge_kvstore_redundancy(w.plan, w.inventory, w.components),
-    "NET-ROUTE-005": lambda w: remote_clusters.judge_agents_healthy(w.plan, w.inventory, w.components),
-    "NET-ROUTE-006": lambda w: remote_clusters.judge_agents_connected(w.plan, w.inventory, w.federation),
-    "NET-ROUTE-007": lambda w: remote_clusters.judge_kvstore_endpoints(w.plan, w.inventory, w.federation),
-    "NET-ROUTE-014": lambda w: ip_pools.judge_masquerading(w.plan, w.components, w.reachability),
-    "NET-ROUTE-015": lambda w: sync.judge_tunnel_peers(w.plan, w.inventory, w.federation),
-    "NET-ROUTE-019": lambda w: sync.judge_known_nodes(w.plan, w.inventory, w.addressing, w.federation),
-    "NET-ROUTE-020": lambda w: sync.judge_known_identities(w.plan, w.inventory, w.federation),
-    "MESH-CP-002": lambda w: remote_clusters.judge_clusters_connected(w.plan, w.federation),
-    "MESH-CP-003": lambda w: datastore.judge_datastore_contents(w.plan, w.federation),
-    "MESH-CP-004": lambda w: datastore.judge_remote_access(w.plan, w.federation),
-    "MESH-CP-005": lambda w: datastore.judge_client_authentication(w.plan, w.federation),
-    "MESH-CP-006": lambda w: datastore.judge_datastore_certificates(w.plan, w.federation),
-    "MESH-CP-007": lambda w: datastore.judge_ca_trust(w.plan, w.federation),
-    "MESH-CP-008": lambda w: remote_clusters.judge_remotes_configured(w.plan, w.federation),
-    "MESH-CP-009": lambda w: datastore.judge_credentials(w.plan, w.federation),
-    "MESH-CP-012": lambda w: remote_clusters.judge_endpoints_open(w.plan, w.inventory, w.federation),
-    "MESH-CP-013": lambda w: datastore.judge_etcd_port_conflicts(w.plan, w.inventory, w.federation),
-    "MESH-CP-015": lambda w: sync.judge_node_health(w.plan, w.inventory, w.federation),
-    "MESH-CP-018": lambda w: global_services.judge_global_services(w.plan, w.federation),
-    "MESH-CP-019": lambda w: datastore.judge_etcd_quorum(w.plan, w.inventory),
+    "NET-ROUTE-004": lambda w: test_clustermesh_apiserver_is_redundant(w.plan, w.inventory, w.components),
+    "NET-ROUTE-005": lambda w: test_agents_are_healthy(w.plan, w.inventory, w.components),
+    "NET-ROUTE-006": lambda w: test_agents_are_connected_to_remote_clusters(w.plan, w.inventory, w.federation),
+    "NET-ROUTE-007": lambda w: test_remote_endpoints_are_current(w.plan, w.inventory, w.federation),
+    "NET-ROUTE-014": lambda w: test_ip_pools.test_traffic_between_clusters_is_not_masqueraded(
+        w.plan, w.components, w.reachability
+    ),
+    "NET-ROUTE-015": lambda w: test_tunnel_peers_are_in_node_subnets(w.plan, w.inventory, w.federation),
+    "NET-ROUTE-019": lambda w: test_remote_nodes_are_synchronized(w.plan, w.inventory, w.addressing, w.federation),
+    "NET-ROUTE-020": lambda w: test_identities_are_synchronized(w.plan, w.inventory, w.federation),
+    "MESH-CP-002": lambda w: test_all_clusters_are_connected(w.plan, w.federation),
+    "MESH-CP-003": lambda w: test_datastore.test_datastores_hold_local_state(w.plan, w.federation),
+    "MESH-CP-004": lambda w: test_datastore.test_remote_access_is_read_only(w.plan, w.federation),
+    "MESH-CP-005": lambda w: test_datastore.test_datastores_reject_unauthorized_clients(w.plan, w.federation),
+    "MESH-CP-006": lambda w: test_datastore.test_certificates_verify(w.plan, w.federation),
+    "MESH-CP-007": lambda w: test_datastore.test_clusters_trust_remote_cas(w.plan, w.federation),
+    "MESH-CP-008": lambda w: test_remote_clusters_are_configured(w.plan, w.federation),
+    "MESH-CP-009": lambda w: test_datastore.test_credentials_are_present(w.plan, w.federation),
+    "MESH-CP-012": lambda w: test_mesh_endpoints_are_open(w.plan, w.inventory, w.federation),
+    "MESH-CP-013": lambda w: test_datastore.test_no_etcd_port_conflict(w.plan, w.inventory, w.federation),
+    "MESH-CP-015": lambda w: test_agents_reach_all_nodes(w.plan, w.inventory, w.federation),
+    "MESH-CP-018": lambda w: test_global_services.test_global_services_span_clusters(w.plan, w.federation),
+    "MESH-CP-019": lambda w: test_datastore.test_etcd_tolerates_member_loss(w.plan, w.inventory),
 }
 
 JUDGES: Judges = {**COMMON, **CALICO_ONLY}

@@ -2,30 +2,20 @@
 
 from __future__ import annotations
 
-import ast
-from pathlib import Path
-
 import pytest
 
+from meshproof.fixtures.checks import all_checks
 from meshproof.lab.cluster.profiles import PROFILES
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability, Fleet
-
-SUITES = Path(__file__).parents[3] / "suites"
+from meshproof.model.suites import suite_modules
 
 
 def checks():
-    """Name, docstring, requirement and needs of every check, read without importing it."""
-    for path in sorted(SUITES.glob("*/test_*.py")):
-        for node in ast.parse(path.read_text()).body:
-            if isinstance(node, ast.FunctionDef) and node.name.startswith("test_"):
-                marks = {"pytest.mark.requirement": [], "pytest.mark.needs": []}
-                for mark in node.decorator_list:
-                    if isinstance(mark, ast.Call) and ast.unparse(mark.func) in marks:
-                        marks[ast.unparse(mark.func)] += [argument.value for argument in mark.args]
-                name = f"{path.relative_to(SUITES)}::{node.name}"
-                yield name, ast.get_docstring(node), marks["pytest.mark.requirement"], set(marks["pytest.mark.needs"])
+    """Name, docstring, requirement and needs of every check."""
+    for check in all_checks():
+        yield check.name, check.function.__doc__, check.marks["requirement"], set(check.marks.get("needs", ()))
 
 
 def test_every_check_has_one_known_requirement():
@@ -57,7 +47,11 @@ def test_needs_markers_name_known_capabilities():
         assert needs <= known, name
 
 
-def test_checks_do_not_branch_on_cni_or_provider():
-    for path in sorted(SUITES.glob("*/test_*.py")):
-        names = {node.attr for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Attribute)}
-        assert not names & {"cni", "provider", "profile"}, path
+def test_every_test_function_of_the_suites_is_a_check():
+    functions = {
+        f"{module.__name__}.{name}"
+        for module in suite_modules("test_*.py")
+        for name in vars(module)
+        if name.startswith("test_")
+    }
+    assert functions == {check.name for check in all_checks()}

@@ -2,18 +2,16 @@
 
 from dataclasses import fields, replace
 from functools import cache
-from importlib import import_module
-from inspect import getmembers, isfunction, signature
 from pathlib import Path
 
 import pytest
 
-from meshproof.gathering.cache import FactCache
-from meshproof.lab.tools.sweep.recording import FIXTURES
+from meshproof.fixtures.checks import all_checks
 from meshproof.lab.tools.sweep.replay import is_flip, judge
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
+from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import read_facts
 from meshproof.storage.serialization import from_json
 
@@ -22,22 +20,18 @@ LISTED = ("inventory", "addressing", "configuration", "components", "dns", "poli
 """Families that list the objects of each cluster."""
 
 
-def checks():
-    for path in sorted(ROOT.glob("suites/*/test_*.py")):
-        module = f"meshproof.suites.{path.parent.name}.{path.stem}"
-        for name, function in getmembers(import_module(module), isfunction):
-            if name.startswith("test_") and FIXTURES.issuperset(signature(function).parameters):
-                yield "", module, name
-
-
 @cache
 def recorded(profile):
     folder = ROOT / "tests/recordings" / profile
     plan = from_json(Fleet, (folder / "fleet.json").read_bytes()).plan
     files = {path.name.partition(".")[0]: path for path in folder.glob("facts/*")}
     del files["enforcement"]
-    facts = {family: read_facts(path, getattr(FactCache, family).kind) for family, path in files.items()}
-    return plan, facts, {check: judge(check, plan, facts) for check in checks()}
+    facts = {family: read_facts(path, families()[family].kind) for family, path in files.items()}
+    return (
+        plan,
+        facts,
+        {check: judge(check, plan, facts) for check in all_checks() if check.inputs <= {"plan", "evidence", *facts}},
+    )
 
 
 def without(facts, region):
@@ -60,7 +54,7 @@ def test_an_unread_region_flips_no_verdict(profile, family):
 def flipped(plan, judged, family, partial):
     met = {check: each for check, each in judged.items() if each.outcome is Outcome.MET and family in each.families}
     assert met
-    return [check[2] for check in met if is_flip(met[check], judge(check, plan, partial), "error")]
+    return [check.name for check in met if is_flip(met[check], judge(check, plan, partial), "error")]
 
 
 @pytest.mark.parametrize("family", ["components", "underlay"])

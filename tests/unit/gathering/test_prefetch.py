@@ -2,12 +2,11 @@
 
 import fcntl
 from datetime import UTC, datetime
-from graphlib import TopologicalSorter
 from threading import Barrier, Event
 
 import pytest
 
-from meshproof.gathering.cache import AFTER, FactCache
+from meshproof.gathering.cache import FactCache
 from meshproof.gathering.prefetch import Prefetch, needed_families
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive
@@ -53,15 +52,11 @@ def start(run, families, during):
     return prefetch, FactCache(Source(pytest.fail), run, FLEET)
 
 
-def test_order_has_no_cycle():
-    TopologicalSorter(AFTER).prepare()
-
-
 def test_independent_families_are_gathered_at_the_same_time(run):
     families = ["inventory", "routing", "database", "federation"]
     together = Barrier(len(families), timeout=TIMEOUT_S)
     _, worker = start(run, families, lambda _family: together.wait())
-    assert [worker.read(family, Inventory) for family in families] == [EMPTY] * len(families)
+    assert [worker.read(family).gaps for family in families] == [()] * len(families)
 
 
 def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
@@ -80,8 +75,8 @@ def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
 def test_a_failure_reaches_the_workers_and_spares_other_families(run):
     _, worker = start(run, ["routing", "dns"], lambda family: 1 / (family != "routing"))
     with pytest.raises(RequirementInconclusive, match="cannot gather routing facts: division by zero"):
-        worker.read("routing", Inventory)
-    assert worker.read("dns", Inventory) == EMPTY
+        worker.read("routing")
+    assert worker.read("dns").gaps == ()
 
 
 def test_gathering_holds_the_lease_and_cancelled_families_leave_no_facts(run):

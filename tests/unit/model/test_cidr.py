@@ -8,9 +8,9 @@ from itertools import combinations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshproof.analysis.addressing.allocation import find_free_block
 from meshproof.model.cidr import PrefixTable, find_overlaps
 from meshproof.model.facts import Addressing, IpamBlock
+from meshproof.suites.routing.test_convergence import find_free_block
 from tests.topologies import aws_calico
 
 # A small space, so that prefixes really nest and collide.

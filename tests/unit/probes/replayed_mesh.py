@@ -17,7 +17,7 @@ from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.probes.agent.digests import reduce_rows
-from meshproof.probes.observers import observe
+from meshproof.probes.observers.observer import observe
 from meshproof.probes.runtime.agent_client import RESULT_MARK, agent_program
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet

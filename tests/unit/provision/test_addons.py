@@ -18,7 +18,6 @@ from meshproof.analysis.policy import model
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.read import ApiObject, world_from
 from meshproof.analysis.policy.remainder.search import Remainder, compute_remainder
-from meshproof.analysis.routing.ip_pools import judge_remote_pools
 from meshproof.cli.main import main
 from meshproof.model.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
 from meshproof.model.verdict import Outcome
@@ -29,6 +28,7 @@ from meshproof.provision.addons.stage import check_addons, required_tools, with_
 from meshproof.provision.environment.sections.policy import PolicyIntent
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.incluster.network_set_sync import addresses
+from meshproof.suites.routing.test_ip_pools import test_remote_cidrs_have_disabled_pools
 from tests.cases.harness import judge
 from tests.unit.provision.addon_recorder import COREFILES, KINDS, ROOT, Recorder, bare_cluster, sample
 
@@ -75,7 +75,7 @@ def test_calico_objects_match_real_mesh(recorded):
 def test_remote_pools_meet_their_requirement(recorded):
     plan = recorded["calico"].environment.plan()
     pools = [read_pool(r.name, each) for r in plan.regions for each in recorded["calico"].objects(r.name, "IPPool")]
-    assert judge_remote_pools(plan, Addressing(tuple(pools), ())).outcome is Outcome.MET
+    assert test_remote_cidrs_have_disabled_pools(plan, Addressing(tuple(pools), ())).outcome is Outcome.MET
 
 
 def test_cilium_clusters_share_a_ca_and_name_each_other(recorded):

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from tenacity import wait_none
 
-from meshproof.analysis.routing.convergence import judge_convergence
+from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.kube.errors import ProbeError
 from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime import polling
@@ -82,19 +82,19 @@ def test_requires_two_consecutive_samples(churn):
         "block", PODS[2:3], scripted(False, True, False, True, True), appears=True, budget=timedelta(seconds=5)
     )
     assert [sample.present for sample in churn.history.samples] == [False, True, False, True, True]
-    assert judge_convergence("converges", churn.history).outcome is Outcome.MET
+    assert check_convergence("converges", churn.history).outcome is Outcome.MET
 
 
 def test_no_convergence_is_violated(churn):
     churn.await_convergence("block", PODS[2:3], scripted(False), appears=True, budget=SHORT_BUDGET)
-    verdict = judge_convergence("converges", churn.history)
+    verdict = check_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.VIOLATED
     assert "not seen" in verdict.observed
 
 
 def test_probe_error_is_inconclusive(churn):
     churn.await_convergence("block", PODS[2:3], scripted(ProbeError("pod is gone")), appears=True, budget=SHORT_BUDGET)
-    verdict = judge_convergence("converges", churn.history)
+    verdict = check_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "pod is gone" in verdict.observed
 
@@ -102,7 +102,7 @@ def test_probe_error_is_inconclusive(churn):
 def test_retries_after_probe_error(churn):
     condition = scripted(ProbeError("stream broke"), True)
     churn.await_convergence("block", PODS[2:3], condition, appears=True, budget=timedelta(seconds=5))
-    assert judge_convergence("converges", churn.history).outcome is Outcome.MET
+    assert check_convergence("converges", churn.history).outcome is Outcome.MET
 
 
 def test_addition_then_removal(churn):
@@ -110,7 +110,7 @@ def test_addition_then_removal(churn):
     churn.await_convergence("block", PODS[2:], scripted(False), appears=False, budget=timedelta(seconds=5))
     added, removed = churn.history.changes
     assert added.until == removed.at
-    verdict = judge_convergence("converges", churn.history)
+    verdict = check_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.MET
     assert verdict.examined == 4
 
@@ -123,7 +123,7 @@ def test_samples_invariants_continuously(churn):
         (PODS[2].identity, "a block"),
         (PODS[3].identity, "a block"),
     }
-    verdict = judge_convergence("no interruption", churn.history)
+    verdict = check_convergence("no interruption", churn.history)
     assert verdict.outcome is Outcome.VIOLATED
     assert "a block" in verdict.observed
 
@@ -134,7 +134,7 @@ def test_samples_invariants_in_background(churn):
             "a block", PODS[2:], scripted(False, False, True), appears=True, budget=timedelta(seconds=5)
         )
     assert {change.subject for change in churn.history.changes} == {"a pod", "a block"}
-    verdict = judge_convergence("converges without interruption", churn.history)
+    verdict = check_convergence("converges without interruption", churn.history)
     assert (verdict.outcome, verdict.examined) == (Outcome.MET, 3)
 
 
@@ -142,7 +142,7 @@ def test_recorded_gap_is_inconclusive(churn):
     churn.await_convergence("block", PODS[2:], scripted(True), appears=True, budget=timedelta(seconds=5))
     churn.record_gap("east", "a second pod", "no address remaining")
     churn.remark("the block was kept")
-    verdict = judge_convergence("converges", churn.history)
+    verdict = check_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert verdict.warnings == ("the block was kept",)
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshproof.fixtures.checks import Check
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError
 from meshproof.kube.exec import ExecResult
@@ -17,9 +18,9 @@ from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.probes.observers.cilium.api import split_outputs
 
 
-def check(facts, require):
-    violations = [Finding(node, "Ready", "not Ready") for node in facts.nodes]
-    require(conclude(expected="all nodes are Ready", examined=1, violations=violations))
+def check(nodes):
+    violations = [Finding(node, "Ready", "not Ready") for node in nodes]
+    return conclude(expected="all nodes are Ready", examined=1, violations=violations)
 
 
 @pytest.mark.parametrize(("swallows", "flips"), [(False, 0), (True, 5)])
@@ -38,7 +39,7 @@ def test_detects_swallowed_errors(monkeypatch, swallows, flips):
 
     monkeypatch.setattr("meshproof.lab.tools.sweep.recording.observe", observe)
     monkeypatch.setattr(Cluster, "_send", lambda *_: SimpleNamespace(data=b'{"items": ["node-1"]}'))
-    recording = SweepRecording(SimpleNamespace(plan=None), "run", None, [("X-1", __name__, "check")])
+    recording = SweepRecording(SimpleNamespace(plan=None), "run", None, [Check(check, {"requirement": ("X-1",)})])
     recording.facts["nodes"] = recording.record("nodes", None)
     monkeypatch.setattr(Cluster, "_send", lambda *_: pytest.fail("a replay sends nothing"))
     result = sweep(recording, "nodes")

@@ -6,10 +6,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
 
-from meshproof.analysis.policy.judges.coverage import planned_pod
 from meshproof.analysis.policy.judges.flows import observed_flows
-from meshproof.analysis.policy.judges.intent import intent_of
-from meshproof.analysis.policy.judges.labels import database_pods
+from meshproof.analysis.policy.judges.intent import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.judges.observed import FlowResult
 from meshproof.analysis.policy.judges.predicted import PolicyPredictor
 from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, World

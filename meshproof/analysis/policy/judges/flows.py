@@ -7,13 +7,14 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from meshproof.analysis.policy.judges.connectivity import WorkingPaths
-from meshproof.analysis.policy.judges.intent import is_intended
+from meshproof.analysis.policy.judges.intent import intent_of, is_intended
 from meshproof.analysis.policy.judges.observed import (
     FlowResult,
     ObservedFlow,
     describe_participant,
     format_protocol_port,
     resolve_trials,
+    role_of,
 )
 from meshproof.analysis.policy.judges.predicted import USE_REAL_PODS, PolicyPredictor
 from meshproof.model.cache import cached_on_facts
@@ -55,7 +56,7 @@ def flows_by_intent(enforcement: Enforcement, intent: PolicyPlan) -> Mapping[boo
     return flows
 
 
-def judge_allowed(
+def check_allowed(
     plan: Plan,
     policies: Policies,
     enforcement: Enforcement,
@@ -109,7 +110,7 @@ def judge_allowed(
     )
 
 
-def judge_denied(
+def check_denied(
     flows: Iterable[ObservedFlow],
     predictor: PolicyPredictor,
     enforcement: Enforcement,
@@ -124,7 +125,7 @@ def judge_denied(
 ) -> Verdict:
     """Verify that all `flows` were denied while their positive controls passed.
 
-    `key` and `required` are as in `judge_allowed`. The other keyword arguments are passed to `conclude`.
+    `key` and `required` are as in `check_allowed`. The other keyword arguments are passed to `conclude`.
     """
     flows = list(flows)
     representative, unrepresentative = split_representative(flows, predictor)
@@ -276,3 +277,16 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
 def format_tcp_ports(ports: Iterable[int]) -> str:
     """Format as "TCP 8080 and TCP 26257"."""
     return format_list(format_protocol_port("TCP", port) for port in sorted(ports))
+
+
+def enforcing_regions(plan: Plan, enforcement: Enforcement) -> frozenset[str]:
+    """Return the regions with a confirmed denial of ingress to a database pod."""
+    intent = intent_of(plan)
+    return frozenset(
+        flow.target.region
+        for flow in observed_flows(enforcement)
+        if flow.result is FlowResult.BLOCKED
+        and not flow.uncertainty
+        and role_of(flow.target) == DATABASE
+        and is_intended(intent, flow) is False
+    )

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from meshproof.analysis.formation.members import database_of, planned_members
 from meshproof.analysis.policy.judges.observed import ObservedFlow, role_of
-from meshproof.model.facts import PeerKind, ProbeMode
+from meshproof.analysis.policy.model import Endpoint, EndpointKind
+from meshproof.model.facts import PeerKind, Policies, PolicyEndpoint, ProbeMode
 from meshproof.model.plan import DATABASE, ExternalFlow, Plan, PolicyPlan
 
 DNS_PORT = 53
@@ -57,3 +59,28 @@ def is_local_dns_query(flow: ObservedFlow) -> bool:
 def intent_of(plan: Plan) -> PolicyPlan:
     """Return the plan's policy intent, or an empty one."""
     return plan.policy or PolicyPlan((), ())
+
+
+def planned_pod(plan: Plan, region: str) -> Endpoint:
+    """Return a database pod with the planned labels. NET-POL-002 verifies the actual labels."""
+    member = next(member for member in planned_members(plan) if member.region == region)
+    database = database_of(plan)
+    return Endpoint(
+        member.pod,
+        EndpointKind.POD,
+        plan.region(region).pod_cidr[1],
+        region,
+        database.namespace(region),
+        f"node of {region}",
+        database.service_account,
+        intent_of(plan).labels(DATABASE, region),
+    )
+
+
+def database_pods(plan: Plan, policies: Policies) -> list[PolicyEndpoint]:
+    """Return the database's pods, regardless of their labels."""
+    database = database_of(plan)
+    planned = {(member.region, database.namespace(member.region), member.pod) for member in planned_members(plan)}
+    return [
+        pod for pod in policies.endpoints if pod.database_controller or (pod.region, pod.namespace, pod.name) in planned
+    ]

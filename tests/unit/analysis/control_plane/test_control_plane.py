@@ -2,12 +2,15 @@
 
 from dataclasses import replace
 
-from meshproof.analysis.control_plane.datastore import judge_ca_trust, judge_remote_access
-from meshproof.analysis.control_plane.global_services import judge_global_services
-from meshproof.analysis.control_plane.health import judge_same_datapath
 from meshproof.model.facts import AccessKind, GlobalService
 from meshproof.model.plan import DatabasePlan, mesh_name
 from meshproof.model.verdict import Outcome
+from meshproof.suites.control_plane.test_datastore import (
+    test_clusters_trust_remote_cas,
+    test_remote_access_is_read_only,
+)
+from meshproof.suites.control_plane.test_global_services import test_global_services_span_clusters
+from meshproof.suites.control_plane.test_health import test_datapaths_match
 from tests.unit.analysis.cilium_world import perfect_cilium
 
 WORLD = perfect_cilium()
@@ -18,7 +21,7 @@ FIRST = PLAN.regions[0].name
 def test_one_writable_endpoint_among_several():
     write = next(trial for trial in FEDERATION.trials if trial.access is AccessKind.WRITE)
     federation = replace(FEDERATION, trials=(replace(write, allowed=True), *FEDERATION.trials))
-    assert judge_remote_access(PLAN, federation).outcome is Outcome.VIOLATED
+    assert test_remote_access_is_read_only(PLAN, federation).outcome is Outcome.VIOLATED
 
 
 def test_separate_cas_need_mutual_verification():
@@ -27,17 +30,19 @@ def test_separate_cas_need_mutual_verification():
     )
     certificates = tuple(item for item in FEDERATION.certificates if item.region != FIRST)
     federation = replace(FEDERATION, settings=settings, certificates=certificates)
-    assert judge_ca_trust(PLAN, federation).outcome is Outcome.INCONCLUSIVE
+    assert test_clusters_trust_remote_cas(PLAN, federation).outcome is Outcome.INCONCLUSIVE
 
 
 def test_unversioned_tag_is_inconclusive():
     world = WORLD.edit(
         "components", "components", lambda item: replace(item, version="latest"), lambda item: item.region == FIRST
     )
-    assert judge_same_datapath(PLAN, world.inventory, world.components).outcome is Outcome.INCONCLUSIVE
+    assert test_datapaths_match(PLAN, world.inventory, world.components).outcome is Outcome.INCONCLUSIVE
 
 
 def test_global_service_in_default_database_namespace():
     service = GlobalService(FIRST, FIRST, "cockroachdb", tuple((mesh_name(region), 3) for region in PLAN.regions))
-    verdict = judge_global_services(replace(PLAN, database=DatabasePlan()), replace(FEDERATION, services=(service,)))
+    verdict = test_global_services_span_clusters(
+        replace(PLAN, database=DatabasePlan()), replace(FEDERATION, services=(service,))
+    )
     assert verdict.outcome is Outcome.VIOLATED

@@ -4,9 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.control_plane.global_services import judge_load_balancing, ready_remotes
+from meshproof.analysis.cni_state import ready_remotes
 from meshproof.model.facts import RemoteCluster
 from meshproof.model.verdict import Outcome
+from meshproof.suites.control_plane.test_global_services import test_connections_reach_all_clusters
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
 from tests.unit.analysis.world import remove_item
 
@@ -15,7 +16,7 @@ EAST, WEST, NORTH = "eastus", "westus", "northeurope"
 
 
 def judge(world):
-    return judge_load_balancing(world.plan, world.federation)
+    return test_connections_reach_all_clusters(world.plan, world.federation)
 
 
 def from_east(**changes):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from meshproof.analysis.dns.config import zone_of
+from meshproof.analysis.dns.zones import zone_of
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model.facts import (
     DatabasePodDns,

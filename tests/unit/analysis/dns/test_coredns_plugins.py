@@ -2,10 +2,10 @@
 
 import pytest
 
-from meshproof.analysis.dns.config import judge_servers
 from meshproof.analysis.dns.coredns import load_corefile
 from meshproof.analysis.dns.coredns_plugins import parse_version
 from meshproof.model.verdict import Outcome
+from meshproof.suites.dns.test_config import test_servers_accept_corefile
 from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import change, perfect_dns, rewrite
 
@@ -42,4 +42,4 @@ def test_every_running_release_must_accept_the_corefile(tag, outcome):
     lab = aws_calico("demo")
     server = perfect_dns(lab).servers[0]
     dns = rewrite(perfect_dns(lab), server.region, lambda text: f"{text}\nexample {{\ncache {{\nkeepttl\n}}\n}}\n")
-    assert judge_servers(lab.plan, change(dns, "servers", server.__eq__, version=tag)).outcome is outcome
+    assert test_servers_accept_corefile(lab.plan, change(dns, "servers", server.__eq__, version=tag)).outcome is outcome

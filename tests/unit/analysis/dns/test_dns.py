@@ -5,33 +5,33 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.dns import config, resolution
 from meshproof.model.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
 from meshproof.model.facts.repetition import Repetition
 from meshproof.model.plan import Budgets
 from meshproof.model.verdict import Outcome
+from meshproof.suites.dns import test_config, test_resolution
 from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.dns.dns_world import admin_ssh_control, change, corefile, perfect_dns, rewrite, targets_of
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 JUDGES = {
-    "NET-DNS-001": config.judge_forwarded_zones,
-    "NET-DNS-002": config.judge_own_zone,
-    "NET-DNS-003": config.judge_zone_names,
-    "NET-DNS-004": config.judge_servers,
-    "NET-DNS-005": config.judge_upstreams,
-    "NET-DNS-006": resolution.judge_pod_records,
-    "NET-DNS-007": resolution.judge_short_names,
-    "NET-DNS-008": resolution.judge_service_records,
-    "NET-DNS-009": resolution.judge_not_ready_addresses,
-    "NET-DNS-010": resolution.judge_nxdomain,
-    "NET-DNS-011": config.judge_cache_ttls,
-    "NET-DNS-012": resolution.judge_local_and_external_names,
-    "NET-DNS-013": resolution.judge_dns_over_tcp,
-    "NET-DNS-014": config.judge_dns_redundancy,
-    "NET-DNS-016": config.judge_forward_persistence,
-    "NET-DNS-018": resolution.judge_private_names,
-    "NET-DNS-019": resolution.judge_pod_fqdns,
+    "NET-DNS-001": test_config.test_remote_zones_are_forwarded,
+    "NET-DNS-002": test_config.test_no_cluster_forwards_its_own_zone,
+    "NET-DNS-003": test_config.test_zones_match_namespaces,
+    "NET-DNS-004": test_config.test_servers_accept_corefile,
+    "NET-DNS-005": test_config.test_upstreams_respond,
+    "NET-DNS-006": test_resolution.test_database_pod_names_resolve,
+    "NET-DNS-007": test_resolution.test_short_names_resolve_inside_database_pods,
+    "NET-DNS-008": test_resolution.test_headless_services_list_all_members,
+    "NET-DNS-009": test_resolution.test_not_ready_pods_are_published,
+    "NET-DNS-010": test_resolution.test_nonexistent_names_return_nxdomain,
+    "NET-DNS-011": test_config.test_caches_expire_within_budget,
+    "NET-DNS-012": test_resolution.test_local_and_external_names_resolve,
+    "NET-DNS-013": test_resolution.test_remote_zones_resolve_over_tcp,
+    "NET-DNS-014": test_config.test_servers_and_upstreams_are_redundant,
+    "NET-DNS-016": test_config.test_forwarding_config_is_persistent,
+    "NET-DNS-018": test_resolution.test_remote_kube_system_names_do_not_resolve,
+    "NET-DNS-019": test_resolution.test_database_pods_have_planned_fqdn,
 }
 
 
@@ -77,7 +77,7 @@ def regions(lab):
 def test_missing_zone(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text[: text.index(f"{c}.svc")])
-    verdict = config.judge_forwarded_zones(plan, broken)
+    verdict = test_config.test_remote_zones_are_forwarded(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"cluster {a}: zone {c}.svc.cluster.local: no server block"]
     assert "kubernetes plugin of server block '.' serves the zone locally" in verdict.cause
@@ -88,25 +88,25 @@ def test_leaked_zone_reports_line(lab, plan, dns):
     broken = rewrite(
         dns, a, lambda text: text[: text.index(f"{c}.svc")].replace("fallthrough in-addr.arpa", "fallthrough")
     )
-    assert "queries leak to /etc/resolv.conf" in config.judge_forwarded_zones(plan, broken).cause
-    assert "coredns/Corefile:7" in config.judge_forwarded_zones(plan, broken).cause
+    assert "queries leak to /etc/resolv.conf" in test_config.test_remote_zones_are_forwarded(plan, broken).cause
+    assert "coredns/Corefile:7" in test_config.test_remote_zones_are_forwarded(plan, broken).cause
 
 
 def test_missing_zone_with_unread_import_is_inconclusive(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text[: text.index(f"{c}.svc")] + "import /etc/coredns/conf.d/*.server\n")
-    assert config.judge_forwarded_zones(plan, broken).outcome is INCONCLUSIVE
+    assert test_config.test_remote_zones_are_forwarded(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_k3s_config_map_is_not_persistent(lab, plan, dns):
     a, b, c = regions(lab)
     managed = change(dns, "configurations", lambda each: each.region == a, reconciler="k3s")
-    verdict = config.judge_forward_persistence(plan, managed)
+    verdict = test_config.test_forwarding_config_is_persistent(plan, managed)
     assert verdict.outcome is VIOLATED
     assert [finding.subject.partition(" (")[0] for finding in verdict.findings] == [
         f"cluster {a}: zone {other}.svc.cluster.local" for other in (b, c)
     ]
-    servers = config.judge_servers(plan, managed)
+    servers = test_config.test_servers_accept_corefile(plan, managed)
     assert servers.outcome is MET
     assert "k3s overwrites its ConfigMap" in servers.warnings[0]
 
@@ -116,23 +116,26 @@ def test_custom_config_map_is_persistent(lab, plan, dns):
     at = text.index(f"{lab.regions[1].name}.svc")
     files = (("coredns/Corefile", text[:at] + "import custom/*.server\n"), ("coredns-custom/a.server", text[at:]))
     managed = change(dns, "configurations", lambda each: each.region == region, reconciler="k3s", files=files)
-    assert config.judge_forward_persistence(plan, managed).outcome is MET
-    assert not config.judge_servers(plan, managed).warnings
+    assert test_config.test_forwarding_config_is_persistent(plan, managed).outcome is MET
+    assert not test_config.test_servers_accept_corefile(plan, managed).warnings
 
 
 def test_unplanned_zone(lab, plan, dns):
     a, b, _ = regions(lab)
     block = "kube-system.svc.cluster.local {\n forward . 10.0.0.1\n}\n"
     broken = rewrite(dns, a, lambda text: text + block)
-    assert config.judge_forwarded_zones(plan, broken).outcome is VIOLATED
-    assert config.judge_forwarded_zones(plan, rewrite(dns, b, lambda text: text + "# a remark\n")).outcome is MET
+    assert test_config.test_remote_zones_are_forwarded(plan, broken).outcome is VIOLATED
+    assert (
+        test_config.test_remote_zones_are_forwarded(plan, rewrite(dns, b, lambda text: text + "# a remark\n")).outcome
+        is MET
+    )
 
 
 def test_forwarded_own_zone_reports_loop(lab, plan, dns):
     a, b, _ = lab.regions
     targets = " ".join(f"{address}:{port}" for address, port in targets_of(lab, b))
     block = f"{a.name}.svc.cluster.local {{\n    forward . {targets}\n}}\n"
-    verdict = config.judge_own_zone(plan, rewrite(dns, a.name, lambda text: text + block))
+    verdict = test_config.test_no_cluster_forwards_its_own_zone(plan, rewrite(dns, a.name, lambda text: text + block))
     assert verdict.outcome is VIOLATED
     assert any("its own zone" in line for line in findings(verdict))
     assert any(f"forwarding loop: {a.name} -> {b.name} -> {a.name}" in line for line in findings(verdict)) or any(
@@ -144,7 +147,7 @@ def test_unrestricted_fallthrough_warns(lab, plan, dns):
     fallthrough = rewrite(
         dns, lab.regions[0].name, lambda text: text.replace("fallthrough in-addr.arpa", "fallthrough")
     )
-    verdict = config.judge_own_zone(plan, fallthrough)
+    verdict = test_config.test_no_cluster_forwards_its_own_zone(plan, fallthrough)
     assert verdict.outcome is MET
     assert "are forwarded to /etc/resolv.conf" in verdict.warnings[0]
 
@@ -157,10 +160,10 @@ def test_loop_between_clusters(lab, plan, dns):
 
     broken = rewrite(dns, a.name, lambda text: text.replace(forwards(c), forwards(b)))
     broken = rewrite(broken, b.name, lambda text: text.replace(forwards(c), forwards(a)))
-    verdict = config.judge_own_zone(plan, broken)
+    verdict = test_config.test_no_cluster_forwards_its_own_zone(plan, broken)
     assert verdict.outcome is VIOLATED
     assert c.name in verdict.findings[0].subject
-    assert config.judge_upstreams(plan, broken).outcome is VIOLATED
+    assert test_config.test_upstreams_respond(plan, broken).outcome is VIOLATED
 
 
 def test_loop_to_own_dns(lab, plan, dns):
@@ -168,14 +171,14 @@ def test_loop_to_own_dns(lab, plan, dns):
     own = f"forward . {a.plan.dns_address}"
     targets = " ".join(f"{address}:{port}" for address, port in targets_of(lab, c))
     broken = rewrite(dns, a.name, lambda text: text.replace(f"forward . {targets}", own))
-    assert config.judge_own_zone(plan, broken).outcome is VIOLATED
+    assert test_config.test_no_cluster_forwards_its_own_zone(plan, broken).outcome is VIOLATED
 
 
 def test_misspelled_zone_gets_suggestion(lab, plan, dns):
     a, _, c = regions(lab)
     typo = c.replace("ope", "poe") if "ope" in c else c.replace("west", "wset")
     broken = rewrite(dns, a, lambda text: text.replace(f"{c}.svc", f"{typo}.svc"))
-    verdict = config.judge_zone_names(plan, broken)
+    verdict = test_config.test_zones_match_namespaces(plan, broken)
     line = corefile(lab, lab.regions[0]).splitlines().index(f"{c}.svc.cluster.local:53 {{") + 1
     assert findings(verdict) == [
         f"cluster {a}: zone {typo}.svc.cluster.local (coredns/Corefile:{line}): "
@@ -185,18 +188,18 @@ def test_misspelled_zone_gets_suggestion(lab, plan, dns):
 
 def test_missing_namespace(lab, plan, dns):
     broken = replace(dns, namespaces=tuple((region, ()) for region, _ in dns.namespaces))
-    assert config.judge_zone_names(plan, broken).outcome is VIOLATED
-    assert config.judge_zone_names(plan, replace(dns, namespaces=())).outcome is INCONCLUSIVE
+    assert test_config.test_zones_match_namespaces(plan, broken).outcome is VIOLATED
+    assert test_config.test_zones_match_namespaces(plan, replace(dns, namespaces=())).outcome is INCONCLUSIVE
 
 
 def test_extra_brace_reports_line(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text.replace(f"{c}.svc", f"}}\n{c}.svc"))
-    verdict = config.judge_servers(plan, broken)
+    verdict = test_config.test_servers_accept_corefile(plan, broken)
     assert verdict.outcome is VIOLATED
     assert "unmatched closing brace" in verdict.findings[0].observed
     assert "coredns/Corefile:" in verdict.findings[0].subject
-    assert config.judge_forwarded_zones(plan, broken).outcome is MET
+    assert test_config.test_remote_zones_are_forwarded(plan, broken).outcome is MET
 
 
 def test_unhealthy_servers(lab, plan, dns):
@@ -204,15 +207,15 @@ def test_unhealthy_servers(lab, plan, dns):
     pod = dns.servers[0].pod
     for values in ({"errors": (refused,)}, {"ready": False, "restarts": 3}):
         broken = change(dns, "servers", lambda server: server.pod == pod, **values)
-        assert config.judge_servers(plan, broken).outcome is VIOLATED
-    assert config.judge_servers(plan, replace(dns, servers=dns.servers[2:])).outcome is VIOLATED
+        assert test_config.test_servers_accept_corefile(plan, broken).outcome is VIOLATED
+    assert test_config.test_servers_accept_corefile(plan, replace(dns, servers=dns.servers[2:])).outcome is VIOLATED
 
 
 def test_stale_upstream(lab, plan, dns):
     a, _, c = lab.regions
     address, port = targets_of(lab, c)[0]
     broken = rewrite(dns, a.name, lambda text: text.replace(f"{address}:{port}", f"{address}:{port + 7}"))
-    verdict = config.judge_upstreams(plan, broken)
+    verdict = test_config.test_upstreams_respond(plan, broken)
     assert (
         f"DNS is served on port {port}, not {port + 7}" in findings(verdict)[0]
         or "not a DNS address" in findings(verdict)[0]
@@ -225,7 +228,7 @@ def test_unrouted_cluster_ip_is_invalid_upstream(dns):
     a, _, c = lab.regions
     targets = " ".join(f"{address}:{port}" for address, port in targets_of(lab, c))
     broken = rewrite(perfect_dns(lab), a.name, lambda text: text.replace(targets, "10.43.0.10"))
-    assert config.judge_upstreams(lab.plan, broken).outcome is VIOLATED
+    assert test_config.test_upstreams_respond(lab.plan, broken).outcome is VIOLATED
 
 
 BALANCER = IPv4Address("10.9.0.53")
@@ -250,7 +253,11 @@ def balanced(lab, dns):
 
 
 def upstream_outcomes(plan, dns):
-    judges = (config.judge_own_zone, config.judge_upstreams, config.judge_dns_redundancy)
+    judges = (
+        test_config.test_no_cluster_forwards_its_own_zone,
+        test_config.test_upstreams_respond,
+        test_config.test_servers_and_upstreams_are_redundant,
+    )
     return {judge(plan, dns).outcome for judge in judges}
 
 
@@ -260,9 +267,11 @@ def test_load_balancer_is_redundant_upstream(lab, plan, balanced):
 
 
 def test_unresolved_load_balancer_is_inconclusive(lab, plan, dns, balanced):
-    assert config.judge_upstreams(plan, balanced).outcome is INCONCLUSIVE  # it works, but no Service describes it
+    assert (
+        test_config.test_upstreams_respond(plan, balanced).outcome is INCONCLUSIVE
+    )  # it works, but no Service describes it
     balanced = replace(balanced, responses=tuple(replace(each, addresses=()) for each in balanced.responses))
-    assert config.judge_upstreams(plan, balanced).outcome is VIOLATED
+    assert test_config.test_upstreams_respond(plan, balanced).outcome is VIOLATED
     gap = Gap(lab.regions[2].name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
     assert upstream_outcomes(plan, replace(balanced, gaps=(gap,))) == {INCONCLUSIVE}
 
@@ -274,7 +283,7 @@ def test_wrong_cluster_violates_despite_unresolved_load_balancer(lab, plan, dns)
         dns, a.name, lambda text: text.replace(f"{address}:{port}", "{}:{}".format(*targets_of(lab, b)[0]))
     )
     gap = Gap(c.name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
-    assert config.judge_upstreams(plan, replace(broken, gaps=(gap,))).outcome is VIOLATED
+    assert test_config.test_upstreams_respond(plan, replace(broken, gaps=(gap,))).outcome is VIOLATED
 
 
 @pytest.mark.parametrize("values", [{"outcome": ProbeOutcome.DROPPED, "code": ""}, {"code": "SERVFAIL"}])
@@ -292,7 +301,7 @@ def test_failing_upstream(lab, plan, dns, values):
         ),
         **values,
     )
-    verdict = config.judge_upstreams(plan, broken)
+    verdict = test_config.test_upstreams_respond(plan, broken)
     assert verdict.outcome is VIOLATED
     assert len(verdict.findings) == 1
     assert f"{target[0]}:{target[1]}" in verdict.findings[0].subject
@@ -304,7 +313,7 @@ def test_single_node_port_is_not_redundant():
     first, *rest = targets_of(lab, c)
     removed = "".join(f" {address}:{port}" for address, port in rest)
     broken = rewrite(perfect_dns(lab), a.name, lambda text: text.replace(removed, ""))
-    verdict = config.judge_dns_redundancy(lab.plan, broken)
+    verdict = test_config.test_servers_and_upstreams_are_redundant(lab.plan, broken)
     assert verdict.outcome is VIOLATED
     assert str(first[0]) in verdict.findings[0].observed
 
@@ -312,7 +321,7 @@ def test_single_node_port_is_not_redundant():
 def test_servers_on_one_node_are_not_redundant(lab, plan, dns):
     c = lab.regions[2].name
     broken = change(dns, "servers", lambda server: server.region == c, node=lab.regions[2].nodes[0].name)
-    verdict = config.judge_dns_redundancy(plan, broken)
+    verdict = test_config.test_servers_and_upstreams_are_redundant(plan, broken)
     assert findings(verdict) == [f"cluster {c}: Ready DNS servers only on {lab.regions[2].nodes[0].name}"]
 
 
@@ -320,24 +329,24 @@ def test_unrelated_gap_does_not_hide_missing_redundancy(lab, plan, dns):
     c = lab.regions[2]
     broken = change(dns, "servers", lambda server: server.region == c.name, node=c.nodes[0].name)
     broken = replace(broken, gaps=(Gap(c.name, "a database pod", "exec failed", ("members",)),))
-    assert config.judge_dns_redundancy(plan, broken).outcome is Outcome.VIOLATED
+    assert test_config.test_servers_and_upstreams_are_redundant(plan, broken).outcome is Outcome.VIOLATED
 
 
 def test_cache_lifetime_over_budget(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text.replace("ttl 30", "ttl 3600").replace("    cache 30\n", ""))
     broken = rewrite(broken, c, lambda text: text.replace("cache 10", "cache 3600"))
-    verdict = config.judge_cache_ttls(plan, broken)
+    verdict = test_config.test_caches_expire_within_budget(plan, broken)
     assert any(f"up to 0 s in {a} plus 3600 s in {c}" in line for line in findings(verdict))
 
 
 def test_chained_caches_use_remaining_ttl(lab, plan, dns):
     dns = rewrite(dns, regions(lab)[0], lambda text: text.replace("cache 10", "cache 30"))
-    verdict = config.judge_cache_ttls(plan, dns)
+    verdict = test_config.test_caches_expire_within_budget(plan, dns)
     assert verdict.outcome is MET
     assert "cached for at most 35 s, budget 40 s" in verdict.observed
     stale = rewrite(dns, regions(lab)[1], lambda text: text.replace("cache 10", "cache 10 {\n serve_stale\n }"))
-    assert "plus 3605 s" in findings(config.judge_cache_ttls(plan, stale))[0]
+    assert "plus 3605 s" in findings(test_config.test_caches_expire_within_budget(plan, stale))[0]
 
 
 # Resolution
@@ -353,23 +362,23 @@ def is_remote_pod_query(lab):
 def test_stale_pod_record(lab, plan, dns):
     a, _, c = regions(lab)
     broken = change(dns, "responses", is_remote_pod_query(lab), addresses=(IPv4Address("10.99.99.99"),))
-    verdict = resolution.judge_pod_records(plan, broken)
+    verdict = test_resolution.test_database_pod_names_resolve(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"database pod names of {c}, queried from {a}: NOERROR 10.99.99.99"]
 
 
 def test_distinguishes_nxdomain_from_timeout(lab, plan, dns):
     absent = change(dns, "responses", is_remote_pod_query(lab), addresses=(), code="NXDOMAIN")
-    assert "NXDOMAIN" in resolution.judge_pod_records(plan, absent).observed
+    assert "NXDOMAIN" in test_resolution.test_database_pod_names_resolve(plan, absent).observed
     dropped = change(dns, "responses", is_remote_pod_query(lab), addresses=(), code="", outcome=ProbeOutcome.DROPPED)
-    assert "no response" in resolution.judge_pod_records(plan, dropped).observed
+    assert "no response" in test_resolution.test_database_pod_names_resolve(plan, dropped).observed
 
 
 def test_probe_error_is_inconclusive(lab, plan, dns):
     failed = change(
         dns, "responses", is_remote_pod_query(lab), outcome=ProbeOutcome.INCONCLUSIVE, code="", addresses=()
     )
-    assert resolution.judge_pod_records(plan, failed).outcome is INCONCLUSIVE
+    assert test_resolution.test_database_pod_names_resolve(plan, failed).outcome is INCONCLUSIVE
 
 
 def test_missing_or_extra_headless_address(lab, plan, dns):
@@ -386,8 +395,8 @@ def test_missing_or_extra_headless_address(lab, plan, dns):
             for a in dns.responses
         ),
     )
-    assert resolution.judge_service_records(plan, few).outcome is VIOLATED
-    assert resolution.judge_service_records(plan, many).outcome is VIOLATED
+    assert test_resolution.test_headless_services_list_all_members(plan, few).outcome is VIOLATED
+    assert test_resolution.test_headless_services_list_all_members(plan, many).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -401,7 +410,7 @@ def test_missing_or_extra_headless_address(lab, plan, dns):
 )
 def test_wrong_srv_records(lab, plan, dns, values):
     broken = change(dns, "responses", lambda response: response.kind == "SRV", **values)
-    assert resolution.judge_service_records(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_headless_services_list_all_members(plan, broken).outcome is VIOLATED
 
 
 def is_public(response):
@@ -411,7 +420,7 @@ def is_public(response):
 def test_public_service_must_resolve(lab, plan, dns):
     c = regions(lab)[2]
     broken = change(dns, "responses", lambda a: is_public(a) and a.region == c, addresses=(), code="NXDOMAIN")
-    verdict = resolution.judge_service_records(plan, broken)
+    verdict = test_resolution.test_headless_services_list_all_members(plan, broken)
     assert verdict.outcome is VIOLATED
     assert "cockroachdb-public" in verdict.findings[0].expected
 
@@ -420,7 +429,7 @@ def test_missing_public_service(lab, plan, dns):
     c = regions(lab)[2]
     services = tuple(each for each in dns.services if (each.region, each.headless) != (c, False))
     without = change(dns, "responses", lambda a: is_public(a) and a.region == c, addresses=(), code="NXDOMAIN")
-    verdict = resolution.judge_service_records(plan, replace(without, services=services))
+    verdict = test_resolution.test_headless_services_list_all_members(plan, replace(without, services=services))
     assert verdict.outcome is VIOLATED
     assert f"cluster {c}: Service cockroachdb-public not found" in verdict.observed
 
@@ -433,7 +442,7 @@ def test_wrong_address_over_tcp_only(lab, plan, dns):
         lambda response: chosen(response) and response.protocol is ProbeProtocol.TCP,
         addresses=(IPv4Address("10.99.99.99"),),
     )
-    assert resolution.judge_pod_records(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_database_pod_names_resolve(plan, broken).outcome is VIOLATED
 
 
 def test_tcp_timeout_violates_only_tcp_requirement(lab, plan, dns):
@@ -447,9 +456,13 @@ def test_tcp_timeout_violates_only_tcp_requirement(lab, plan, dns):
         targets=(),
     )
     outcomes = {
-        judge(plan, dropped).outcome for judge in (resolution.judge_pod_records, resolution.judge_service_records)
+        judge(plan, dropped).outcome
+        for judge in (
+            test_resolution.test_database_pod_names_resolve,
+            test_resolution.test_headless_services_list_all_members,
+        )
     }
-    assert (outcomes, resolution.judge_dns_over_tcp(plan, dropped).outcome) == ({MET}, VIOLATED)
+    assert (outcomes, test_resolution.test_remote_zones_resolve_over_tcp(plan, dropped).outcome) == ({MET}, VIOLATED)
 
 
 def test_tcp_response_replaces_truncated_udp(lab, plan, dns):
@@ -457,7 +470,7 @@ def test_tcp_response_replaces_truncated_udp(lab, plan, dns):
         return response.purpose is QueryPurpose.DATABASE_MEMBERS and response.protocol is ProbeProtocol.UDP
 
     assert (
-        resolution.judge_service_records(
+        test_resolution.test_headless_services_list_all_members(
             plan, change(dns, "responses", is_udp_headless, truncated=True, addresses=())
         ).outcome
         is MET
@@ -468,30 +481,32 @@ def test_unresolved_short_names_report_search_list(lab, plan, dns):
     member = dns.members[0]
     unresolved = tuple((name, None) for name, _ in member.short_names)
     broken = change(dns, "members", lambda each: each == member, short_names=unresolved, search=("example.net",))
-    verdict = resolution.judge_short_names(plan, broken)
+    verdict = test_resolution.test_short_names_resolve_inside_database_pods(plan, broken)
     assert verdict.outcome is VIOLATED
     assert verdict.cause == "its search list lacks svc.cluster.local"
 
 
 def test_low_ndots_warns(lab, plan, dns):
-    verdict = resolution.judge_short_names(plan, change(dns, "members", lambda each: True, ndots=2))
+    verdict = test_resolution.test_short_names_resolve_inside_database_pods(
+        plan, change(dns, "members", lambda each: True, ndots=2)
+    )
     assert verdict.outcome is MET
     assert "ndots:2" in verdict.warnings[0]
 
 
 def test_pods_must_be_published_before_they_are_ready(lab, plan, dns):
     broken = change(dns, "services", lambda service: service.headless, publish_not_ready=False)
-    assert resolution.judge_not_ready_addresses(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_not_ready_pods_are_published(plan, broken).outcome is VIOLATED
     broken = change(dns, "services", lambda service: service.headless, headless=False)
-    assert resolution.judge_not_ready_addresses(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_not_ready_pods_are_published(plan, broken).outcome is VIOLATED
 
 
 def test_unready_pod_must_resolve(lab, plan, dns):
     c = regions(lab)[2]
     unready = change(dns, "members", lambda member: member.region == c, ready=False)
-    assert resolution.judge_not_ready_addresses(plan, unready).outcome is MET
+    assert test_resolution.test_not_ready_pods_are_published(plan, unready).outcome is MET
     nameless = change(unready, "responses", is_remote_pod_query(lab), addresses=(), code="NXDOMAIN")
-    assert resolution.judge_not_ready_addresses(plan, nameless).outcome is VIOLATED
+    assert test_resolution.test_not_ready_pods_are_published(plan, nameless).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -503,7 +518,10 @@ def test_requires_timely_nxdomain(lab, plan, dns, values):
             response.purpose is QueryPurpose.ABSENT and not response.direct and response.protocol is ProbeProtocol.UDP
         )
 
-    assert resolution.judge_nxdomain(plan, change(dns, "responses", absent, **values)).outcome is VIOLATED
+    assert (
+        test_resolution.test_nonexistent_names_return_nxdomain(plan, change(dns, "responses", absent, **values)).outcome
+        is VIOLATED
+    )
 
 
 @pytest.mark.parametrize(
@@ -512,7 +530,7 @@ def test_requires_timely_nxdomain(lab, plan, dns, values):
 def test_repeated_query_reports_both_attempts(plan, dns, seconds, control_failure, outcome):
     values = {"seconds": seconds, "repetition": Repetition("no response", control_failure)}
     repeated = change(dns, "responses", lambda response: response.purpose is QueryPurpose.ABSENT, **values)
-    verdict = resolution.judge_nxdomain(plan, repeated)
+    verdict = test_resolution.test_nonexistent_names_return_nxdomain(plan, repeated)
     assert verdict.outcome is outcome
     assert "first attempt: no response" in (verdict.warnings[0] if outcome is MET else verdict.observed)
 
@@ -520,11 +538,11 @@ def test_repeated_query_reports_both_attempts(plan, dns, seconds, control_failur
 @pytest.mark.parametrize("purpose", [QueryPurpose.LOCAL, QueryPurpose.EXTERNAL])
 def test_local_or_external_name_fails(lab, plan, dns, purpose):
     broken = change(dns, "responses", lambda response: response.purpose is purpose, addresses=(), code="SERVFAIL")
-    assert resolution.judge_local_and_external_names(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_local_and_external_names_resolve(plan, broken).outcome is VIOLATED
 
 
 def test_unset_external_name_warns(plan, dns):
-    verdict = resolution.judge_local_and_external_names(replace(plan, external_name=None), dns)
+    verdict = test_resolution.test_local_and_external_names_resolve(replace(plan, external_name=None), dns)
     assert verdict.outcome is MET
     assert "dns.external_name" in verdict.warnings[0]
 
@@ -546,17 +564,17 @@ def test_tcp_timeout_reports_udp_only_service(plan):
         outcome=ProbeOutcome.DROPPED,
         code="",
     )
-    verdict = resolution.judge_dns_over_tcp(lab.plan, dropped)
+    verdict = test_resolution.test_remote_zones_resolve_over_tcp(lab.plan, dropped)
     assert verdict.outcome is VIOLATED
     assert verdict.cause == f"kube-dns-lb of {c} publishes UDP only"
 
 
 def test_internet_exposure_needs_positive_control(lab, dns):
-    assert resolution.judge_dns_exposure(dns, admin_ssh_control(lab)).outcome is MET
-    assert resolution.judge_dns_exposure(dns, Underlay()).outcome is INCONCLUSIVE
+    assert test_resolution.test_dns_is_not_exposed_to_internet(dns, admin_ssh_control(lab)).outcome is MET
+    assert test_resolution.test_dns_is_not_exposed_to_internet(dns, Underlay()).outcome is INCONCLUSIVE
     region, address, port, _ = dns.outside[0]
     exposed = replace(dns, outside=((region, address, port, ProbeOutcome.OPEN), *dns.outside[1:]))
-    verdict = resolution.judge_dns_exposure(exposed, admin_ssh_control(lab))
+    verdict = test_resolution.test_dns_is_not_exposed_to_internet(exposed, admin_ssh_control(lab))
     assert verdict.outcome is VIOLATED
     assert str(address) in verdict.findings[0].subject
 
@@ -568,16 +586,16 @@ def test_private_names_must_not_resolve(lab, plan, dns):
         lambda response: response.purpose is QueryPurpose.PRIVATE,
         addresses=(IPv4Address("10.1.1.1"),),
     )
-    assert resolution.judge_private_names(plan, private).outcome is VIOLATED
+    assert test_resolution.test_remote_kube_system_names_do_not_resolve(plan, private).outcome is VIOLATED
     broken = change(dns, "responses", lambda response: response.purpose is QueryPurpose.PRIVATE, code="SERVFAIL")
-    assert resolution.judge_private_names(plan, broken).outcome is INCONCLUSIVE
+    assert test_resolution.test_remote_kube_system_names_do_not_resolve(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_wrong_fqdn(lab, plan, dns):
     broken = change(dns, "members", lambda member: member == dns.members[0], full_name="cockroachdb-0")
-    assert resolution.judge_pod_fqdns(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_database_pods_have_planned_fqdn(plan, broken).outcome is VIOLATED
     unread = change(dns, "members", lambda member: member == dns.members[0], full_name="")
-    assert resolution.judge_pod_fqdns(plan, unread).outcome is INCONCLUSIVE
+    assert test_resolution.test_database_pods_have_planned_fqdn(plan, unread).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize("requirement", [f"NET-DNS-{number:03}" for number in (1, 2, 3, 4, 5, 11, 14, 16)])
@@ -588,11 +606,16 @@ def test_unread_import_is_inconclusive(plan, dns, requirement):
 
 def test_single_node_cluster_is_not_redundant(plan, dns):
     plan = replace(plan, regions=tuple(replace(region, node_count=1) for region in plan.regions))
-    assert config.judge_dns_redundancy(plan, change(dns, "servers", bool, node="only")).outcome is VIOLATED
+    assert (
+        test_config.test_servers_and_upstreams_are_redundant(plan, change(dns, "servers", bool, node="only")).outcome
+        is VIOLATED
+    )
 
 
 def test_unknown_upstreams_are_not_redundant(plan, dns):
-    assert config.judge_dns_redundancy(plan, replace(dns, frontends=())).outcome is INCONCLUSIVE
+    assert (
+        test_config.test_servers_and_upstreams_are_redundant(plan, replace(dns, frontends=())).outcome is INCONCLUSIVE
+    )
 
 
 @pytest.mark.parametrize(
@@ -608,7 +631,7 @@ def test_a_single_failed_query_is_a_gap(plan, dns, purpose, requirement):
 def test_failed_tcp_probe_is_a_gap(plan, dns):
     first = next(each for each in dns.responses if each.direct and each.protocol is ProbeProtocol.TCP)
     dns = change(dns, "responses", first.__eq__, outcome=ProbeOutcome.INCONCLUSIVE)
-    assert resolution.judge_dns_over_tcp(plan, dns).outcome is INCONCLUSIVE
+    assert test_resolution.test_remote_zones_resolve_over_tcp(plan, dns).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(
@@ -616,4 +639,4 @@ def test_failed_tcp_probe_is_a_gap(plan, dns):
 )
 def test_upstream_without_ipv4_address(plan, dns, upstream, outcome):
     dns = rewrite(dns, plan.regions[0].name, lambda text: text.replace("forward . 1", f"forward . {upstream} 1"))
-    assert config.judge_upstreams(plan, dns).outcome is outcome
+    assert test_config.test_upstreams_respond(plan, dns).outcome is outcome

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.formation.join_list import judge_join_lists
-from meshproof.analysis.formation.scheduling import store_volumes
 from meshproof.analysis.parsers.cockroach import join_variables, parse_start_command
 from meshproof.analysis.parsers.shell import split_commands
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.verdict import Outcome
+from meshproof.suites.formation.test_join_list import test_join_lists_cover_all_regions
+from meshproof.suites.formation.test_scheduling import store_volumes
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
 
@@ -21,7 +21,7 @@ def plan():
 
 def judge(plan, words, region="us-east-2"):
     facts = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, command=tuple(words)), at(region))
-    return judge_join_lists(plan, facts, cockroachdb(plan))
+    return test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan))
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_empty_command_is_inconclusive(plan):
 
 def test_missing_stateful_set_is_inconclusive(plan):
     facts = change(workloads(plan), "stateful_sets", lambda sts: None, at("us-east-2"))
-    assert judge_join_lists(plan, facts, cockroachdb(plan)).outcome is Outcome.INCONCLUSIVE
+    assert test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan)).outcome is Outcome.INCONCLUSIVE
 
 
 def test_one_node_of_a_region_is_too_few(plan):
@@ -147,7 +147,7 @@ def test_variables_of_the_join_list(plan, words, outcome):
     facts = change(
         workloads(plan), "stateful_sets", lambda sts: replace(sts, command=tuple(words), variables=variables)
     )
-    assert judge_join_lists(plan, facts, cockroachdb(plan)).outcome is outcome
+    assert test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan)).outcome is outcome
 
 
 @pytest.mark.parametrize(

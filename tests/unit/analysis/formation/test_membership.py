@@ -4,51 +4,66 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.formation import (
-    client_access,
-    join_list,
-    membership,
-    namespaces,
-    placement,
-    scheduling,
-    versions,
-)
+from meshproof.analysis.formation import membership, placement
 from meshproof.analysis.formation.members import planned_members
+from meshproof.analysis.formation.membership import check_read_after_write
 from meshproof.model.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
 from meshproof.model.facts.repetition import Repetition
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Outcome
+from meshproof.suites.formation import (
+    test_join_list,
+    test_membership,
+    test_namespaces,
+    test_placement,
+    test_scheduling,
+    test_versions,
+)
+from meshproof.suites.formation.test_client_access import (
+    test_every_region_reads_and_writes,
+    test_health_endpoints_return_200,
+    test_sql_endpoints_are_reachable,
+)
+from meshproof.suites.mtu.test_client_access import test_large_rows_cross_between_regions
 from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, postgresql, workloads
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 NOT_APPLICABLE = Outcome.NOT_APPLICABLE
 JUDGES = {
-    "DB-FORM-001": lambda plan, db, objects: membership.judge_live_nodes(plan, db),
-    "DB-FORM-002": lambda plan, db, objects: membership.judge_one_cluster(plan, db),
-    "DB-FORM-003": lambda plan, db, objects: membership.judge_localities(plan, db),
-    "DB-FORM-004": lambda plan, db, objects: scheduling.judge_pods_ready(plan, objects),
-    "DB-FORM-005": lambda plan, db, objects: membership.judge_initialised_once(db),
-    "DB-FORM-006": lambda plan, db, objects: membership.judge_before_init(*before_init(db, objects)),
-    "DB-FORM-007": lambda plan, db, objects: join_list.judge_join_lists(plan, objects, db),
-    "DB-FORM-008": lambda plan, db, objects: membership.judge_advertised_names(plan, db),
-    "DB-FORM-009": lambda plan, db, objects: versions.judge_versions(plan, db, objects),
-    "DB-FORM-010": lambda plan, db, objects: membership.judge_links(plan, db),
-    "DB-FORM-011": lambda plan, db, objects: client_access.judge_read_after_write(plan, db),
-    "DB-FORM-012": lambda plan, db, objects: client_access.judge_reads_and_writes(plan, db),
-    "DB-FORM-013": lambda plan, db, objects: placement.judge_range_health(db),
-    "DB-FORM-014": lambda plan, db, objects: placement.judge_replica_placement(plan, db),
-    "DB-FORM-015": lambda plan, db, objects: scheduling.judge_anti_affinity(plan, objects),
-    "DB-FORM-016": lambda plan, db, objects: scheduling.judge_volumes(plan, objects),
-    "DB-FORM-017": lambda plan, db, objects: scheduling.judge_node_capacity(plan, objects),
-    "DB-FORM-018": lambda plan, db, objects: client_access.judge_sql_endpoints(plan, db),
-    "DB-FORM-019": lambda plan, db, objects: client_access.judge_health(plan, db),
-    "DB-FORM-020": lambda plan, db, objects: scheduling.judge_disruption_budget(plan, objects),
-    "DB-FORM-021": lambda plan, db, objects: namespaces.judge_namespaces(plan, objects),
-    "DB-FORM-022": lambda plan, db, objects: membership.judge_clock_offsets(plan, db),
-    "DB-FORM-023": lambda plan, db, objects: namespaces.judge_bindings(plan, objects),
-    "NET-MTU-010": lambda plan, db, objects: client_access.judge_large_rows(plan, db),
-    "DB-SURV-012": lambda plan, db, objects: placement.judge_zone_goals(plan, db),
+    "DB-FORM-001": lambda plan, db, objects: membership.check_live_nodes(plan, db),
+    "DB-FORM-002": lambda plan, db, objects: test_membership.test_all_nodes_belong_to_one_database(plan, db),
+    "DB-FORM-003": lambda plan, db, objects: test_membership.test_localities_match_regions(plan, db),
+    "DB-FORM-004": lambda plan, db, objects: test_scheduling.test_stateful_sets_have_all_pods_ready(plan, objects),
+    "DB-FORM-005": lambda plan, db, objects: test_membership.test_second_init_is_rejected(db),
+    "DB-FORM-006": lambda plan, db, objects: test_membership.test_pods_wait_for_initialisation(
+        *before_init(db, objects)
+    ),
+    "DB-FORM-007": lambda plan, db, objects: test_join_list.test_join_lists_cover_all_regions(plan, objects, db),
+    "DB-FORM-008": lambda plan, db, objects: test_membership.test_nodes_advertise_fqdn(plan, db),
+    "DB-FORM-009": lambda plan, db, objects: test_versions.test_all_nodes_run_one_version(plan, db, objects),
+    "DB-FORM-010": lambda plan, db, objects: membership.check_links(plan, db),
+    "DB-FORM-011": lambda plan, db, objects: check_read_after_write(plan, db),
+    "DB-FORM-012": lambda plan, db, objects: test_every_region_reads_and_writes(plan, db),
+    "DB-FORM-013": lambda plan, db, objects: test_placement.test_no_range_is_under_replicated(db),
+    "DB-FORM-014": lambda plan, db, objects: test_placement.test_replicas_are_spread_over_the_regions(plan, db),
+    "DB-FORM-015": lambda plan, db, objects: test_scheduling.test_pods_run_on_separate_nodes(plan, objects),
+    "DB-FORM-016": lambda plan, db, objects: test_scheduling.test_volumes_are_bound_at_their_planned_size(
+        plan, objects
+    ),
+    "DB-FORM-017": lambda plan, db, objects: test_scheduling.test_nodes_have_capacity(plan, objects),
+    "DB-FORM-018": lambda plan, db, objects: test_sql_endpoints_are_reachable(plan, db),
+    "DB-FORM-019": lambda plan, db, objects: test_health_endpoints_return_200(plan, db),
+    "DB-FORM-020": lambda plan, db, objects: test_scheduling.test_disruption_budget_limits_evictions(plan, objects),
+    "DB-FORM-021": lambda plan, db, objects: test_namespaces.test_namespaces_are_in_their_own_clusters_only(
+        plan, objects
+    ),
+    "DB-FORM-022": lambda plan, db, objects: test_membership.test_clock_offsets_are_below_limit(plan, db),
+    "DB-FORM-023": lambda plan, db, objects: test_namespaces.test_role_bindings_name_the_namespace_in_use(
+        plan, objects
+    ),
+    "NET-MTU-010": lambda plan, db, objects: test_large_rows_cross_between_regions(plan, db),
+    "DB-SURV-012": lambda plan, db, objects: placement.check_zone_goals(plan, db),
 }
 
 
@@ -126,57 +141,57 @@ def test_empty_facts_are_never_met(plan, requirement):
 
 def test_reports_dead_node(plan, database, first):
     broken = change(database, "nodes", lambda node: replace(node, live=False), lambda node: node.name == "2")
-    verdict = membership.judge_live_nodes(plan, broken)
+    verdict = membership.check_live_nodes(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"database in {first}: 2 live nodes; {first}/cockroachdb-1 not live"]
 
 
 def test_reports_missing_node(plan, database, first):
     broken = change(database, "nodes", lambda node: None, lambda node: node.name == "2")
-    assert findings(membership.judge_live_nodes(plan, broken)) == [f"database in {first}: 2 live nodes"]
+    assert findings(membership.check_live_nodes(plan, broken)) == [f"database in {first}: 2 live nodes"]
 
 
 def test_counts_node_despite_wrong_locality(plan, database):
     broken = change(database, "nodes", lambda node: replace(node, region=""), lambda node: node.name == "2")
-    assert membership.judge_live_nodes(plan, broken).outcome is MET
+    assert membership.check_live_nodes(plan, broken).outcome is MET
 
 
 def test_replaced_node_is_a_warning(plan, database):
     dead = replace(database.nodes[0], name="10", live=False)
-    verdict = membership.judge_live_nodes(plan, replace(database, nodes=(*database.nodes, dead)))
+    verdict = membership.check_live_nodes(plan, replace(database, nodes=(*database.nodes, dead)))
     assert verdict.outcome is MET
     assert "decommission it" in verdict.warnings[0]
 
 
 def test_reports_extra_node(plan, database, first):
     extra = replace(database.nodes[0], name="10", advertised=f"elsewhere.{first}:26257")
-    verdict = membership.judge_live_nodes(plan, replace(database, nodes=(*database.nodes, extra)))
+    verdict = membership.check_live_nodes(plan, replace(database, nodes=(*database.nodes, extra)))
     assert findings(verdict) == [f"database in {first}: 4 live nodes"]
 
 
 def test_unknown_liveness_is_inconclusive(plan, database):
     broken = change(database, "nodes", lambda node: replace(node, live=None), lambda node: node.name == "2")
-    assert membership.judge_live_nodes(plan, broken).outcome is INCONCLUSIVE
+    assert membership.check_live_nodes(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_reports_second_cluster_id(plan, database):
     last = plan.regions[-1].name
     broken = change(database, "gateways", lambda gateway: replace(gateway, cluster="d00d"), at(last))
-    verdict = membership.judge_one_cluster(plan, broken)
+    verdict = test_membership.test_all_nodes_belong_to_one_database(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"database in {last}: cluster d00d"]
 
 
 def test_missing_cluster_id_is_inconclusive(plan, database, first):
     broken = change(database, "gateways", lambda gateway: replace(gateway, node="", cluster=""), at(first))
-    assert membership.judge_one_cluster(plan, broken).outcome is INCONCLUSIVE
+    assert test_membership.test_all_nodes_belong_to_one_database(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_reports_missing_region_tier(plan, database):
     broken = change(
         database, "nodes", lambda node: replace(node, region="", locality="zone=a"), lambda node: node.name == "5"
     )
-    verdict = membership.judge_localities(plan, broken)
+    verdict = test_membership.test_localities_match_regions(plan, broken)
     assert findings(verdict) == [f"{plan.regions[1].name}/cockroachdb-1: no region (locality 'zone=a')"]
 
 
@@ -184,32 +199,32 @@ def test_misspelt_region_gets_suggestion(plan, database, first):
     misspelt = f"{first}x"
     broken = change(database, "nodes", lambda node: replace(node, region=misspelt), lambda node: node.name == "1")
     broken = replace(broken, regions=(*broken.regions, misspelt))
-    messages = findings(membership.judge_localities(plan, broken))
+    messages = findings(test_membership.test_localities_match_regions(plan, broken))
     assert f"did you mean '{first}'" in messages[0]
     assert f"{misspelt} is not planned, did you mean '{first}'" in messages[1]
 
 
 def test_reports_missing_region(plan, database, first):
-    verdict = membership.judge_localities(plan, replace(database, regions=database.regions[1:]))
+    verdict = test_membership.test_localities_match_regions(plan, replace(database, regions=database.regions[1:]))
     assert verdict.outcome is VIOLATED
     assert f"{first} missing" in verdict.observed
 
 
 def test_accepted_second_init_is_violated(database):
     broken = change(database, "init", lambda trial: replace(trial, refused=False, detail="cluster initialized"))
-    assert membership.judge_initialised_once(broken).outcome is VIOLATED
+    assert test_membership.test_second_init_is_rejected(broken).outcome is VIOLATED
 
 
 def test_failed_init_attempt_is_inconclusive(database):
     broken = change(database, "init", lambda trial: replace(trial, refused=None, detail="no exec"))
-    assert membership.judge_initialised_once(broken).outcome is INCONCLUSIVE
+    assert test_membership.test_second_init_is_rejected(broken).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize("changes", [{"ready": True}, {"phase": "Pending"}])
 def test_reports_wrong_pod_status_before_init(plan, database, changes):
     waiting, objects = before_init(database, workloads(plan))
     broken = change(objects, "pods", lambda pod: replace(pod, **changes), lambda pod: pod.name[-1] == "1")
-    assert len(membership.judge_before_init(waiting, broken).findings) == 3
+    assert len(test_membership.test_pods_wait_for_initialisation(waiting, broken).findings) == 3
 
 
 @pytest.mark.parametrize("status", [200, None])
@@ -218,19 +233,19 @@ def test_reports_wrong_health_status_before_init(plan, database, status):
     other = change(
         waiting, "health", lambda response: replace(response, status=status), lambda response: response.pod[-1] == "1"
     )
-    assert len(membership.judge_before_init(other, objects).findings) == 3
+    assert len(test_membership.test_pods_wait_for_initialisation(other, objects).findings) == 3
 
 
 def test_pre_init_state_is_not_tested_after_init(plan, database):
-    verdict = membership.judge_before_init(database, workloads(plan))
+    verdict = test_membership.test_pods_wait_for_initialisation(database, workloads(plan))
     assert (verdict.outcome, "the database is initialised" in verdict.observed) == (Outcome.NOT_TESTED, True)
 
 
 def test_advertised_name_may_be_short_but_needs_a_pod(plan, database, first):
     short = change(database, "nodes", lambda n: replace(n, advertised=n.advertised.replace(".svc.cluster.local", "")))
     pods = tuple((member.region, member.pod) for member in planned_members(plan))
-    assert membership.judge_advertised_names(plan, replace(short, pods=pods)).outcome is Outcome.MET
-    assert membership.judge_advertised_names(plan, replace(short, pods=pods[1:])).outcome is Outcome.VIOLATED
+    assert test_membership.test_nodes_advertise_fqdn(plan, replace(short, pods=pods)).outcome is Outcome.MET
+    assert test_membership.test_nodes_advertise_fqdn(plan, replace(short, pods=pods[1:])).outcome is Outcome.VIOLATED
 
 
 def test_misspelt_advertised_name_gets_suggestion(plan, database, first):
@@ -240,7 +255,7 @@ def test_misspelt_advertised_name_gets_suggestion(plan, database, first):
         lambda node: replace(node, advertised=f"cockroachdb-0.cockroachdb.{first}.scv.cluster.local:26257"),
         lambda node: node.name == "1",
     )
-    (messages,) = findings(membership.judge_advertised_names(plan, broken))
+    (messages,) = findings(test_membership.test_nodes_advertise_fqdn(plan, broken))
     assert f"did you mean 'cockroachdb-0.cockroachdb.{first}.svc.cluster.local'?" in messages
 
 
@@ -248,11 +263,11 @@ def test_reports_wrong_port_and_duplicate_address(plan, database):
     port = change(
         database, "nodes", lambda node: replace(node, advertised=node.advertised[:-1] + "8"), lambda n: n.name == "1"
     )
-    assert membership.judge_advertised_names(plan, port).outcome is VIOLATED
+    assert test_membership.test_nodes_advertise_fqdn(plan, port).outcome is VIOLATED
     shared = change(
         database, "nodes", lambda node: replace(node, advertised=database.nodes[0].advertised), lambda n: n.name == "2"
     )
-    assert "all advertise cockroachdb-0" in membership.judge_advertised_names(plan, shared).observed
+    assert "all advertise cockroachdb-0" in test_membership.test_nodes_advertise_fqdn(plan, shared).observed
 
 
 # --- connections and clocks ---------------------------------------------------------------------------------------
@@ -267,22 +282,22 @@ def test_blocked_direction_is_one_finding(plan, database):
         lambda link: replace(link, healthy=False, detail="connection refused"),
         lambda link: link.source in sources and link.target in targets,
     )
-    verdict = membership.judge_links(plan, broken)
+    verdict = membership.check_links(plan, broken)
     assert findings(verdict) == [f"nodes of {a} -> nodes of {b}: 9 of 9 connections not healthy: connection refused"]
 
 
 @pytest.mark.parametrize("change_link", [lambda link: None, lambda link: replace(link, healthy=None)])
 def test_unreported_link_is_inconclusive(plan, database, change_link):
     broken = change(database, "links", change_link, lambda link: (link.source, link.target) == ("1", "9"))
-    assert membership.judge_links(plan, broken).outcome is INCONCLUSIVE
+    assert membership.check_links(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_standby_needs_link_to_primary(stand_in):
     plan, database = stand_in
     lost = change(database, "links", lambda link: None, lambda link: link.source == database.nodes[2].name)
-    assert membership.judge_links(plan, lost).outcome is INCONCLUSIVE
+    assert membership.check_links(plan, lost).outcome is INCONCLUSIVE
     broken = change(database, "links", lambda link: replace(link, healthy=False), lambda link: True)
-    assert membership.judge_links(plan, broken).outcome is VIOLATED
+    assert membership.check_links(plan, broken).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -290,7 +305,7 @@ def test_standby_needs_link_to_primary(stand_in):
 )
 def test_clock_limit_is_80_percent_of_max_offset(plan, database, offset, outcome):
     broken = change(database, "nodes", lambda node: replace(node, clock_offset=offset), lambda n: n.name == "4")
-    assert membership.judge_clock_offsets(plan, broken).outcome is outcome
+    assert test_membership.test_clock_offsets_are_below_limit(plan, broken).outcome is outcome
 
 
 @pytest.mark.parametrize(("offset", "outcome"), [(0.2, MET), (1.0, VIOLATED)])
@@ -299,11 +314,14 @@ def test_stand_in_uses_clock_budget(stand_in, offset, outcome):
     skewed = change(
         database, "nodes", lambda node: replace(node, clock_offset=offset), lambda n: n is database.nodes[1]
     )
-    assert membership.judge_clock_offsets(plan, skewed).outcome is outcome
+    assert test_membership.test_clock_offsets_are_below_limit(plan, skewed).outcome is outcome
 
 
 def test_unknown_max_offset_is_inconclusive(plan, database):
-    assert membership.judge_clock_offsets(plan, replace(database, maximum_offset=None)).outcome is INCONCLUSIVE
+    assert (
+        test_membership.test_clock_offsets_are_below_limit(plan, replace(database, maximum_offset=None)).outcome
+        is INCONCLUSIVE
+    )
 
 
 # --- versions -----------------------------------------------------------------------------------------------------
@@ -311,14 +329,14 @@ def test_unknown_max_offset_is_inconclusive(plan, database):
 
 def test_reports_version_skew(plan, database):
     broken = change(database, "nodes", lambda node: replace(node, version="v23.1.9"), lambda n: n.name == "4")
-    verdict = versions.judge_versions(plan, broken, workloads(plan))
+    verdict = test_versions.test_all_nodes_run_one_version(plan, broken, workloads(plan))
     assert findings(verdict) == [f"{plan.regions[1].name}/cockroachdb-0: v23.1.9"]
 
 
 def test_reports_tag_without_v_prefix(plan, database, first):
     image = "cockroachdb/cockroach:23.2.5"
     objects = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, image=image), at(first))
-    verdict = versions.judge_versions(plan, database, objects)
+    verdict = test_versions.test_all_nodes_run_one_version(plan, database, objects)
     assert findings(verdict) == [f"{first}: StatefulSet cockroachdb: {image}"]
     assert "has no tag 23.2.5" in verdict.cause
 
@@ -328,14 +346,16 @@ def test_reports_tag_without_v_prefix(plan, database, first):
 )
 def test_reports_unpinned_or_different_image(plan, database, first, image):
     objects = change(workloads(plan), "pods", lambda pod: replace(pod, image=image), at(first, "cockroachdb-0"))
-    assert findings(versions.judge_versions(plan, database, objects)) == [f"{first}/cockroachdb-0: {image}"]
+    assert findings(test_versions.test_all_nodes_run_one_version(plan, database, objects)) == [
+        f"{first}/cockroachdb-0: {image}"
+    ]
 
 
 def test_digest_needs_no_tag(plan, database):
     image = "registry.local/db@sha256:" + "0" * 64
     objects = change(workloads(plan), "pods", lambda pod: replace(pod, image=image))
     objects = change(objects, "stateful_sets", lambda sts: replace(sts, image=image))
-    assert versions.judge_versions(plan, database, objects).outcome is MET
+    assert test_versions.test_all_nodes_run_one_version(plan, database, objects).outcome is MET
 
 
 # --- client access ------------------------------------------------------------------------------------------------
@@ -345,22 +365,22 @@ def test_reports_unreachable_sql_endpoint(plan, database, first):
     broken = change(
         database, "gateways", lambda gateway: replace(gateway, node="", detail="connection refused"), at(first)
     )
-    verdict = client_access.judge_sql_endpoints(plan, broken)
+    verdict = test_sql_endpoints_are_reachable(plan, broken)
     assert findings(verdict) == [f"{first}: cockroachdb-public.{first}.svc.cluster.local:26257: connection refused"]
 
 
 def test_unprobed_region_is_inconclusive(plan, database, first):
     broken = change(database, "gateways", lambda gateway: None, at(first))
-    assert client_access.judge_sql_endpoints(plan, broken).outcome is INCONCLUSIVE
-    assert client_access.judge_reads_and_writes(plan, broken).outcome is INCONCLUSIVE
+    assert test_sql_endpoints_are_reachable(plan, broken).outcome is INCONCLUSIVE
+    assert test_every_region_reads_and_writes(plan, broken).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("field", "what"), [("read", "reads"), ("written", "writes")])
 def test_reports_failed_reads_or_writes(plan, database, first, field, what):
     broken = change(database, "gateways", lambda gateway: replace(gateway, **{field: False}), at(first))
-    assert findings(client_access.judge_reads_and_writes(plan, broken)) == [f"clients in {first}: all {what} failed"]
+    assert findings(test_every_region_reads_and_writes(plan, broken)) == [f"clients in {first}: all {what} failed"]
     untried = change(database, "gateways", lambda gateway: replace(gateway, **{field: None}), at(first))
-    assert client_access.judge_reads_and_writes(plan, untried).outcome is INCONCLUSIVE
+    assert test_every_region_reads_and_writes(plan, untried).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("seen", "outcome"), [(False, VIOLATED), (None, INCONCLUSIVE)])
@@ -368,7 +388,7 @@ def test_reports_stale_or_failed_read(plan, database, first, seen, outcome):
     broken = change(
         database, "cross_region_reads", lambda read: replace(read, seen=seen), lambda item: item.written_in == first
     )
-    verdict = client_access.judge_read_after_write(plan, broken)
+    verdict = check_read_after_write(plan, broken)
     assert (verdict.outcome, len(verdict.findings)) == (outcome, 2)
 
 
@@ -379,7 +399,7 @@ def test_large_row_loss_needs_small_row_control(plan, database, first, seen, con
     from_first = lambda read: read.written_in == first  # noqa: E731
     broken = change(database, "large_rows", lambda read: replace(read, seen=seen, detail="write failed"), from_first)
     broken = change(broken, "cross_region_reads", lambda read: replace(read, seen=control), from_first)
-    verdict = client_access.judge_large_rows(plan, broken)
+    verdict = test_large_rows_cross_between_regions(plan, broken)
     assert (verdict.outcome, len(verdict.findings)) == (outcome, 1)
     assert verdict.layer is (Layer.MTU if outcome is VIOLATED else None)
 
@@ -390,13 +410,13 @@ def test_large_row_loss_needs_small_row_control(plan, database, first, seen, con
 def test_repeated_large_row_reports_both_attempts(plan, database, seen, control_failure, outcome):
     repetition = Repetition("timed out", control_failure)
     rows = (replace(database.large_rows[0], seen=seen, repetition=repetition), *database.large_rows[1:])
-    verdict = client_access.judge_large_rows(plan, replace(database, large_rows=rows))
+    verdict = test_large_rows_cross_between_regions(plan, replace(database, large_rows=rows))
     assert verdict.outcome is outcome
     assert "first attempt: timed out" in (verdict.warnings[0] if seen else verdict.observed)
 
 
 def test_missing_large_rows_are_inconclusive(plan, database):
-    assert client_access.judge_large_rows(plan, replace(database, large_rows=())).outcome is INCONCLUSIVE
+    assert test_large_rows_cross_between_regions(plan, replace(database, large_rows=())).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize("status", [503, None])
@@ -407,13 +427,13 @@ def test_reports_unready_pod(plan, database, first, status):
         lambda response: replace(response, status=status),
         lambda response: response.path.endswith("ready=1") and at(first, "cockroachdb-2")(response),
     )
-    verdict = client_access.judge_health(plan, broken)
+    verdict = test_health_endpoints_return_200(plan, broken)
     assert findings(verdict) == [f"{first}/cockroachdb-2: {status or 'no response'}"]
 
 
 def test_unprobed_pod_is_inconclusive(plan, database, first):
     broken = change(database, "health", lambda response: None, at(first, "cockroachdb-2"))
-    assert client_access.judge_health(plan, broken).outcome is INCONCLUSIVE
+    assert test_health_endpoints_return_200(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_planned_member_count(plan, stand_in):

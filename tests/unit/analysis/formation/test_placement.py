@@ -6,15 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshproof.analysis.formation.placement import (
-    critical_regions,
-    judge_range_health,
-    judge_replica_placement,
-    judge_zone_goals,
-    replica_layout,
-)
+from meshproof.analysis.formation.placement import check_zone_goals, critical_regions, replica_layout
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, Database, Gap, Placement, Replica, ReplicationCount
 from meshproof.model.verdict import Outcome
+from meshproof.suites.formation.test_placement import (
+    test_no_range_is_under_replicated,
+    test_replicas_are_spread_over_the_regions,
+)
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import change, cockroachdb, postgresql
 
@@ -113,7 +111,7 @@ def test_order_and_names_of_replicas_do_not_matter(voters):
 
 
 def test_groups_ranges_with_same_layout(plan, database):
-    verdict = judge_replica_placement(
+    verdict = test_replicas_are_spread_over_the_regions(
         plan, with_units(database, *(unit(A, A, B, name=f"range {n}") for n in range(90, 96)))
     )
     assert verdict.outcome is VIOLATED
@@ -123,13 +121,13 @@ def test_groups_ranges_with_same_layout(plan, database):
 
 
 def test_reports_majority_in_one_region(plan, database):
-    verdict = judge_replica_placement(plan, with_units(database, unit(A, A, A, B, C)))
+    verdict = test_replicas_are_spread_over_the_regions(plan, with_units(database, unit(A, A, A, B, C)))
     assert observed(verdict) == [f"meshproof.ledger (range 99) in {A}: voters: 3 in {A}, 1 in {B}, 1 in {C}"]
     assert verdict.findings[0].expected == f"to survive the loss of {A}"
 
 
 def test_reports_system_ranges_first(plan, database):
-    verdict = judge_replica_placement(
+    verdict = test_replicas_are_spread_over_the_regions(
         plan, with_units(database, unit(A, A, B), unit(A, A, A, B, C, owner="system", system=True))
     )
     assert verdict.findings[0].subject == f"system (range 99) in {A}"
@@ -138,19 +136,19 @@ def test_reports_system_ranges_first(plan, database):
 
 def test_zone_goal_is_exempt_from_region_quorum(plan, database):
     zonal = with_units(database, unit(A, A, A, others=(B, C), owner="reports.more"))
-    assert judge_replica_placement(plan, zonal).outcome is MET
+    assert test_replicas_are_spread_over_the_regions(plan, zonal).outcome is MET
     unknown = replace(zonal, gaps=(Gap(A, "survival goals", "permission denied", ("goals",)),))
-    assert judge_replica_placement(plan, unknown).outcome is INCONCLUSIVE
+    assert test_replicas_are_spread_over_the_regions(plan, unknown).outcome is INCONCLUSIVE
 
 
 def test_rebalancing_is_inconclusive(plan, database):
-    verdict = judge_replica_placement(plan, with_units(database, unit(A, A, B, moving=True)))
+    verdict = test_replicas_are_spread_over_the_regions(plan, with_units(database, unit(A, A, B, moving=True)))
     assert verdict.outcome is INCONCLUSIVE
     assert "rebalancing in progress" in verdict.observed
 
 
 def test_cause_names_missing_region_tier(plan, database):
-    verdict = judge_replica_placement(plan, with_units(database, unit(A, B, "")))
+    verdict = test_replicas_are_spread_over_the_regions(plan, with_units(database, unit(A, B, "")))
     assert verdict.outcome is VIOLATED
     assert verdict.cause == "a node's locality has no region tier"
 
@@ -170,20 +168,20 @@ def test_the_stand_in_needs_a_synchronous_standby_elsewhere(stand_in):
             placement, replicas=tuple(replace(item, voter=item.node == placement.leader) for item in placement.replicas)
         ),
     )
-    verdict = judge_replica_placement(plan, single_voter)
+    verdict = test_replicas_are_spread_over_the_regions(plan, single_voter)
     assert observed(verdict) == [f"all databases (instance) in {A}: voters: 1 in {A}; non-voters in {B} and {C}"]
 
 
 def test_the_stand_in_must_wait_for_its_standby(stand_in):
     plan, database = stand_in
-    verdict = judge_replica_placement(plan, replace(database, synchronous=False))
+    verdict = test_replicas_are_spread_over_the_regions(plan, replace(database, synchronous=False))
     assert observed(verdict) == ["synchronous replication: commits do not require a standby"]
 
 
 def test_lost_member_leaves_too_few_regions(stand_in):
     plan, database = stand_in
     two = change(database, "placement", lambda placement: replace(placement, replicas=placement.replicas[:2]))
-    assert judge_replica_placement(plan, two).outcome is VIOLATED
+    assert test_replicas_are_spread_over_the_regions(plan, two).outcome is VIOLATED
 
 
 # --- DB-FORM-013 --------------------------------------------------------------------------------------------------
@@ -200,21 +198,21 @@ def test_lost_member_leaves_too_few_regions(stand_in):
 )
 def test_reports_unhealthy_range_counts(database, count, outcome):
     broken = change(database, "counts", lambda _: count, lambda item: item.node == "4")
-    verdict = judge_range_health(broken)
+    verdict = test_no_range_is_under_replicated(broken)
     assert verdict.outcome is outcome
     assert verdict.findings[0].subject == f"{B}: node 4"
 
 
 def test_missing_metrics_are_inconclusive(database):
     broken = change(database, "counts", lambda _: None, lambda item: item.node == "4")
-    assert judge_range_health(broken).outcome is INCONCLUSIVE
+    assert test_no_range_is_under_replicated(broken).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("unavailable", "outcome"), [(0, INCONCLUSIVE), (1, VIOLATED)])
 def test_only_unavailable_ranges_violate_during_rebalancing(database, unavailable, outcome):
     moving = with_units(database, unit(A, B, moving=True))
     broken = change(moving, "counts", lambda item: replace(item, underreplicated=2, unavailable=unavailable))
-    assert judge_range_health(broken).outcome is outcome
+    assert test_no_range_is_under_replicated(broken).outcome is outcome
 
 
 # --- survival goals -----------------------------------------------------------------------------------------------
@@ -225,7 +223,7 @@ def goals(database, **changes):
 
 
 def test_zone_goal_warning_names_critical_region(plan, database):
-    verdict = judge_zone_goals(plan, database)
+    verdict = check_zone_goals(plan, database)
     assert verdict.outcome is MET
     assert verdict.warnings == (
         f"database reports cannot survive the loss of a region: its availability depends on {A} (survival goal zone; "
@@ -234,7 +232,7 @@ def test_zone_goal_warning_names_critical_region(plan, database):
 
 
 def test_must_survive_rejects_zone_goal(plan, database):
-    verdict = judge_zone_goals(plan, goals(database, goal="zone"))
+    verdict = check_zone_goals(plan, goals(database, goal="zone"))
     assert verdict.outcome is VIOLATED
     assert verdict.findings[0].subject == "database meshproof"
     assert "SURVIVE REGION FAILURE" in verdict.remedy
@@ -250,7 +248,7 @@ def test_asynchronous_stand_in_violates_survival_goal(stand_in):
             placement, replicas=tuple(replace(item, voter=item.node == placement.leader) for item in placement.replicas)
         ),
     )
-    verdict = judge_zone_goals(plan, asynchronous)
+    verdict = check_zone_goals(plan, asynchronous)
     assert verdict.outcome is VIOLATED
     assert verdict.findings[0].observed == f'its goal is "zone": its availability depends on {A}'
     assert "synchronous_mode" in verdict.remedy
@@ -260,25 +258,25 @@ def test_asynchronous_stand_in_violates_survival_goal(stand_in):
 def test_placement_decides_without_goal(plan, database, voters, outcome):
     without = goals(database, goal=None)
     without = replace(without, placement=(unit(*voters),))
-    verdict = judge_zone_goals(plan, without)
+    verdict = check_zone_goals(plan, without)
     assert verdict.outcome is outcome
     assert outcome is VIOLATED or "has no survival goal" in verdict.warnings[0]
 
 
 def test_missing_database_is_inconclusive(plan, database):
-    verdict = judge_zone_goals(replace(plan, database=replace(plan.database, must_survive=("orders",))), database)
+    verdict = check_zone_goals(replace(plan, database=replace(plan.database, must_survive=("orders",))), database)
     assert (verdict.outcome, verdict.findings[0].subject) == (INCONCLUSIVE, "database orders")
 
 
 def test_without_any_goal_there_is_nothing_to_report(plan, database):
     none = change(database, "goals", lambda goal: replace(goal, goal=None))
     undeclared = replace(plan, database=replace(plan.database, must_survive=()))
-    assert judge_zone_goals(undeclared, none).outcome is MET
+    assert check_zone_goals(undeclared, none).outcome is MET
     unseen = replace(none, goals=(), gaps=(Gap(A, "survival goals", "permission denied", ("goals",)),))
-    assert judge_zone_goals(plan, unseen).outcome is INCONCLUSIVE
+    assert check_zone_goals(plan, unseen).outcome is INCONCLUSIVE
 
 
 def test_unread_placement_without_goal_is_inconclusive(plan, database):
     gap = Gap("", "placement", "statement timeout", ("placement",))
     unread = replace(goals(database, goal=None), placement=(), gaps=(gap,))
-    assert judge_zone_goals(plan, unread).outcome is INCONCLUSIVE
+    assert check_zone_goals(plan, unread).outcome is INCONCLUSIVE

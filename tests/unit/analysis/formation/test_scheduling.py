@@ -4,15 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.formation.namespaces import judge_bindings, judge_namespaces
-from meshproof.analysis.formation.scheduling import (
-    allowed_disruptions,
-    judge_anti_affinity,
-    judge_disruption_budget,
-    judge_node_capacity,
-    judge_pods_ready,
-    judge_volumes,
-)
 from meshproof.model.facts import (
     COCKROACHDB,
     BindingSubject,
@@ -23,6 +14,18 @@ from meshproof.model.facts import (
     StorageClass,
 )
 from meshproof.model.verdict import Outcome
+from meshproof.suites.formation.test_namespaces import (
+    test_namespaces_are_in_their_own_clusters_only,
+    test_role_bindings_name_the_namespace_in_use,
+)
+from meshproof.suites.formation.test_scheduling import (
+    allowed_disruptions,
+    test_disruption_budget_limits_evictions,
+    test_nodes_have_capacity,
+    test_pods_run_on_separate_nodes,
+    test_stateful_sets_have_all_pods_ready,
+    test_volumes_are_bound_at_their_planned_size,
+)
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation import database_world
 from tests.unit.analysis.formation.database_world import GIB, at, change, workloads
@@ -54,13 +57,13 @@ def with_gap(objects, collection, region=B):
 @pytest.mark.parametrize(
     ("judge", "collection"),
     [
-        (judge_pods_ready, "stateful_sets"),
-        (judge_anti_affinity, "pods"),
-        (judge_volumes, "claims"),
-        (judge_volumes, "storage_classes"),
-        (judge_node_capacity, "capacities"),
-        (judge_disruption_budget, "budgets"),
-        (judge_bindings, "bindings"),
+        (test_stateful_sets_have_all_pods_ready, "stateful_sets"),
+        (test_pods_run_on_separate_nodes, "pods"),
+        (test_volumes_are_bound_at_their_planned_size, "claims"),
+        (test_volumes_are_bound_at_their_planned_size, "storage_classes"),
+        (test_nodes_have_capacity, "capacities"),
+        (test_disruption_budget_limits_evictions, "budgets"),
+        (test_role_bindings_name_the_namespace_in_use, "bindings"),
     ],
 )
 def test_list_error_is_inconclusive(plan, objects, judge, collection):
@@ -75,31 +78,33 @@ def test_list_error_is_inconclusive(plan, objects, judge, collection):
 def test_reports_unready_pod_with_phase(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: replace(sts, ready=2), at(B))
     broken = change(broken, "pods", lambda pod: replace(pod, ready=False, phase="Pending"), at(B, "cockroachdb-2"))
-    verdict = judge_pods_ready(plan, broken)
+    verdict = test_stateful_sets_have_all_pods_ready(plan, broken)
     assert findings(verdict) == [f"{B}: StatefulSet cockroachdb: 2 of 3 Ready; cockroachdb-2 is Pending"]
 
 
 def test_reports_scaled_stateful_set(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: replace(sts, replicas=2, ready=2), at(B))
-    assert judge_pods_ready(plan, broken).cause == "the StatefulSet was scaled"
+    assert test_stateful_sets_have_all_pods_ready(plan, broken).cause == "the StatefulSet was scaled"
 
 
 def test_reports_missing_stateful_set(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: None, at(B))
     broken = change(broken, "pods", lambda pod: None, at(B))
-    assert findings(judge_pods_ready(plan, broken)) == [f"{B}: pods of Service {B}/cockroachdb: not found"]
+    assert findings(test_stateful_sets_have_all_pods_ready(plan, broken)) == [
+        f"{B}: pods of Service {B}/cockroachdb: not found"
+    ]
 
 
 def test_reports_colocated_pods(plan, objects):
     broken = change(
         objects, "pods", lambda pod: replace(pod, node="n1"), lambda pod: at(C)(pod) and pod.name[-1] != "2"
     )
-    assert findings(judge_anti_affinity(plan, broken)) == [f"{C}: node n1: cockroachdb-0 and cockroachdb-1"]
+    assert findings(test_pods_run_on_separate_nodes(plan, broken)) == [f"{C}: node n1: cockroachdb-0 and cockroachdb-1"]
 
 
 def test_ignores_unscheduled_pods(plan, objects):
     broken = change(objects, "pods", lambda pod: replace(pod, node=""), lambda pod: at(C)(pod) and pod.name[-1] != "2")
-    assert judge_anti_affinity(plan, broken).outcome is MET
+    assert test_pods_run_on_separate_nodes(plan, broken).outcome is MET
 
 
 # --- volumes ------------------------------------------------------------------------------------------------------
@@ -107,14 +112,18 @@ def test_ignores_unscheduled_pods(plan, objects):
 
 def test_reports_missing_default_class(plan, objects):
     broken = change(objects, "storage_classes", lambda sc: replace(sc, default=False), at(B))
-    assert findings(judge_volumes(plan, broken)) == [f"cluster {B}: no default among StorageClasses gp3 and slow"]
+    assert findings(test_volumes_are_bound_at_their_planned_size(plan, broken)) == [
+        f"cluster {B}: no default among StorageClasses gp3 and slow"
+    ]
     broken = change(objects, "storage_classes", lambda sc: None, at(B))
-    assert findings(judge_volumes(plan, broken)) == [f"cluster {B}: there is no StorageClass"]
+    assert findings(test_volumes_are_bound_at_their_planned_size(plan, broken)) == [
+        f"cluster {B}: there is no StorageClass"
+    ]
 
 
 def test_second_default_class_is_a_warning(plan, objects):
     more = replace(objects, storage_classes=(*objects.storage_classes, StorageClass(B, "other", default=True)))
-    verdict = judge_volumes(plan, more)
+    verdict = test_volumes_are_bound_at_their_planned_size(plan, more)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
 
@@ -125,7 +134,7 @@ def test_reports_unbound_claim(plan, objects):
         lambda claim: replace(claim, phase="Pending", size=None, storage_class=""),
         at(B, "datadir-cockroachdb-1"),
     )
-    verdict = judge_volumes(plan, broken)
+    verdict = test_volumes_are_bound_at_their_planned_size(plan, broken)
     assert findings(verdict) == [f"{B}: volume claim datadir-cockroachdb-1: Pending"]
     assert verdict.cause == "there is no default StorageClass"
 
@@ -139,12 +148,14 @@ def test_a_volume_has_its_planned_size(plan, objects, requested, size, outcome):
         lambda claim: replace(claim, requested=int(requested * planned), size=int(size * planned)),
         at(B),
     )
-    assert judge_volumes(plan, broken).outcome is outcome
+    assert test_volumes_are_bound_at_their_planned_size(plan, broken).outcome is outcome
 
 
 def test_reports_missing_claim(plan, objects):
     broken = change(objects, "claims", lambda claim: None, at(B, "datadir-cockroachdb-1"))
-    assert findings(judge_volumes(plan, broken)) == [f"{B}/cockroachdb-1: no PersistentVolumeClaim"]
+    assert findings(test_volumes_are_bound_at_their_planned_size(plan, broken)) == [
+        f"{B}/cockroachdb-1: no PersistentVolumeClaim"
+    ]
 
 
 # --- capacity -----------------------------------------------------------------------------------------------------
@@ -157,7 +168,7 @@ def requesting(objects, cpu, memory=8 * GIB):
 def test_reports_undersized_nodes(plan, objects):
     small = change(requesting(objects, 4000), "capacities", lambda node: replace(node, cpu=2000, memory=7 * GIB), at(B))
     small = change(small, "capacities", lambda node: replace(node, cpu=8000), lambda node: node.region != B)
-    verdict = judge_node_capacity(plan, small)
+    verdict = test_nodes_have_capacity(plan, small)
     assert findings(verdict) == [f"nodes of {B}: capacity for 0 pods; {B}-node-1 has 1.75 CPU and 6 GiB left"]
     assert verdict.findings[0].expected == "capacity for 3 pods of 4 CPU and 8 GiB"
     assert verdict.cause == "the nodes are too small for the requests"
@@ -165,28 +176,28 @@ def test_reports_undersized_nodes(plan, objects):
 
 def test_reports_capacity_reserved_by_other_pods(plan, objects):
     reserved = change(requesting(objects, 2000), "capacities", lambda node: replace(node, cpu_requested=3000), at(B))
-    verdict = judge_node_capacity(plan, reserved)
+    verdict = test_nodes_have_capacity(plan, reserved)
     assert verdict.outcome is VIOLATED
     assert verdict.cause == "other pods have reserved the capacity"
 
 
 def test_uses_planned_requests_without_pods(plan, objects):
     without = change(objects, "pods", lambda pod: None, at(B))
-    assert judge_node_capacity(plan, without).outcome is MET
+    assert test_nodes_have_capacity(plan, without).outcome is MET
     full = change(without, "capacities", lambda node: replace(node, cpu_requested=node.cpu), at(B))
-    assert judge_node_capacity(plan, full).outcome is VIOLATED
+    assert test_nodes_have_capacity(plan, full).outcome is VIOLATED
 
 
 def test_a_large_node_holds_several_pods(plan, objects):
     single_node = change(requesting(objects, 4000), "capacities", lambda node: None, lambda node: node.node[-1] != "1")
     large = change(single_node, "capacities", lambda node: NodeCapacity(node.region, node.node, 13_000, 25 * GIB))
-    assert judge_node_capacity(plan, large).outcome is MET
+    assert test_nodes_have_capacity(plan, large).outcome is MET
 
 
 def test_missing_requests_are_a_warning(plan, objects):
     database = replace(plan.database, cpu=None, memory=None)
     bare = requesting(objects, None, None)
-    verdict = judge_node_capacity(replace(plan, database=database), bare)
+    verdict = test_nodes_have_capacity(replace(plan, database=database), bare)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 3)
 
 
@@ -216,7 +227,7 @@ def test_allowed_disruptions(max_unavailable, min_available, allowed):
 
 def test_reports_permissive_budget(plan, objects):
     broken = change(objects, "budgets", lambda budget: replace(budget, max_unavailable="2"), at(B))
-    assert findings(judge_disruption_budget(plan, broken)) == [
+    assert findings(test_disruption_budget_limits_evictions(plan, broken)) == [
         f"{B}: budget cockroachdb-budget: allows 2 disruptions (maxUnavailable: 2)"
     ]
 
@@ -226,19 +237,22 @@ def test_reports_pod_without_budget(plan, objects):
     elsewhere = change(objects, "budgets", lambda budget: replace(budget, covers=()), at(B))
     for broken in (gone, elsewhere):
         assert (
-            findings(judge_disruption_budget(plan, broken))[0]
+            findings(test_disruption_budget_limits_evictions(plan, broken))[0]
             == f"{B}/cockroachdb-0: no PodDisruptionBudget selects it"
         )
 
 
 def test_reports_overlapping_budgets(plan, objects):
     twice = replace(objects, budgets=(*objects.budgets, replace(objects.budgets[0], name="second")))
-    assert findings(judge_disruption_budget(plan, twice))[0] == f"{A}/cockroachdb-0: cockroachdb-budget and second"
+    assert (
+        findings(test_disruption_budget_limits_evictions(plan, twice))[0]
+        == f"{A}/cockroachdb-0: cockroachdb-budget and second"
+    )
 
 
 def test_zero_disruptions_is_a_warning(plan, objects):
     tight = change(objects, "budgets", lambda budget: replace(budget, max_unavailable="0"), at(B))
-    verdict = judge_disruption_budget(plan, tight)
+    verdict = test_disruption_budget_limits_evictions(plan, tight)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
 
@@ -247,7 +261,7 @@ def test_zero_disruptions_is_a_warning(plan, objects):
 
 def test_reports_missing_and_misplaced_namespaces(plan, objects):
     broken = replace(objects, namespaces=((A, A), (B, B), (B, A)))
-    assert findings(judge_namespaces(plan, broken)) == [
+    assert findings(test_namespaces_are_in_their_own_clusters_only(plan, broken)) == [
         f"cluster {C}: namespace {C} not found",
         f"cluster {B}: namespace {A}, which is planned for {A}",
     ]
@@ -256,7 +270,7 @@ def test_reports_missing_and_misplaced_namespaces(plan, objects):
 def test_custom_namespace_is_a_warning(plan, objects):
     named = replace(plan, database=replace(plan.database, namespaces=((A, "crdb"), (B, B), (C, C))))
     facts = replace(objects, namespaces=((A, "crdb"), (B, B), (C, C)))
-    verdict = judge_namespaces(named, facts)
+    verdict = test_namespaces_are_in_their_own_clusters_only(named, facts)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
 
@@ -264,14 +278,14 @@ def test_shared_namespace_with_cluster_domains_is_no_warning(plan, objects):
     shared = ((A, "crdb"), (B, "crdb"), (C, "crdb"))
     regions = tuple(replace(region, cluster_domain=f"cluster.{region.name}") for region in plan.regions)
     named = replace(plan, regions=regions, database=replace(plan.database, namespaces=shared))
-    verdict = judge_namespaces(named, replace(objects, namespaces=shared))
+    verdict = test_namespaces_are_in_their_own_clusters_only(named, replace(objects, namespaces=shared))
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 0)
 
 
 def test_reports_subject_in_other_namespace(plan, objects):
     other = (BindingSubject("ServiceAccount", "default", "cockroachdb"),)
     broken = change(objects, "bindings", lambda binding: replace(binding, subjects=other), at(B))
-    assert findings(judge_bindings(plan, broken)) == [
+    assert findings(test_role_bindings_name_the_namespace_in_use(plan, broken)) == [
         f"{B}: RoleBinding cockroachdb: default",
         f"{B}: ClusterRoleBinding cockroachdb: default",
     ]
@@ -285,13 +299,20 @@ def test_ignores_unrelated_bindings(plan, objects):
         "reader",
         (BindingSubject("ServiceAccount", "meshproof", "verifier"), BindingSubject("User", "", "x")),
     )
-    assert judge_bindings(plan, replace(objects, bindings=(*objects.bindings, others))).outcome is MET
-    assert judge_bindings(plan, replace(objects, bindings=(others,))).outcome is INCONCLUSIVE
+    assert (
+        test_role_bindings_name_the_namespace_in_use(
+            plan, replace(objects, bindings=(*objects.bindings, others))
+        ).outcome
+        is MET
+    )
+    assert (
+        test_role_bindings_name_the_namespace_in_use(plan, replace(objects, bindings=(others,))).outcome is INCONCLUSIVE
+    )
 
 
 def test_other_service_account_is_a_warning(plan, objects):
     broken = replace(objects, service_accounts=((A, "default"), (B, "cockroachdb"), (C, "cockroachdb")))
-    verdict = judge_bindings(plan, broken)
+    verdict = test_role_bindings_name_the_namespace_in_use(plan, broken)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
 
@@ -301,4 +322,4 @@ def test_strict_liveness_probe_is_a_remark(timeout, remarks):
     facts = change(
         database_world.workloads(plan), "stateful_sets", lambda each: replace(each, liveness_timeout=timeout)
     )
-    assert len(judge_pods_ready(plan, facts).warnings) == remarks
+    assert len(test_stateful_sets_have_all_pods_ready(plan, facts).warnings) == remarks

@@ -8,14 +8,6 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.mtu.encapsulation import (
-    judge_encapsulated,
-    judge_external_tunnel_packets,
-    judge_no_pod_address_leak,
-    judge_tunnel_passes,
-    judge_tunnels_closed,
-    pcap_files,
-)
 from meshproof.model.facts import (
     Addressing,
     Capture,
@@ -33,6 +25,16 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
+from meshproof.suites.mtu.test_encapsulation import (
+    check_encapsulated,
+    check_external_tunnel_packets,
+    pcap_files,
+    test_no_pod_address_in_outer_headers,
+)
+from meshproof.suites.underlay.test_encapsulation import (
+    test_tunnels_are_closed_to_internet,
+    test_underlay_carries_tunnel_packets,
+)
 from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import admin_ssh_control
 
@@ -131,10 +133,10 @@ def build_facts(**changes):
 
 def verdicts(facts, plan=PLAN, underlay=None):
     return {
-        "NET-MTU-004": judge_encapsulated(plan, inventory(), facts),
-        "NET-MTU-005": judge_no_pod_address_leak(plan, Addressing((), ()), facts),
-        "NET-MTU-009": judge_external_tunnel_packets(plan, facts, underlay or admin_ssh_control(LAB)),
-        "NET-UNDR-010": judge_tunnel_passes(plan, inventory(), facts),
+        "NET-MTU-004": check_encapsulated(plan, inventory(), facts),
+        "NET-MTU-005": test_no_pod_address_in_outer_headers(plan, Addressing((), ()), facts),
+        "NET-MTU-009": check_external_tunnel_packets(plan, facts, underlay or admin_ssh_control(LAB)),
+        "NET-UNDR-010": test_underlay_carries_tunnel_packets(plan, inventory(), facts),
     }
 
 
@@ -235,7 +237,7 @@ def test_ipip_needs_no_port_or_vni():
     captures = tuple(
         captured(node, request=vxlan_packet(A, B, **header), reply=vxlan_packet(B, A, **header)) for node in (A, B)
     )
-    verdict = judge_encapsulated(plan, inventory(), build_facts(tunnels=devices, captures=captures))
+    verdict = check_encapsulated(plan, inventory(), build_facts(tunnels=devices, captures=captures))
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
@@ -333,7 +335,7 @@ def test_delivered_external_packet_names_address():
 
 
 def exposure(facts):
-    return judge_tunnels_closed(PLAN, facts, admin_ssh_control(LAB))
+    return test_tunnels_are_closed_to_internet(PLAN, facts, admin_ssh_control(LAB))
 
 
 def test_external_packet_dropped_by_node_is_exposure():
@@ -415,4 +417,4 @@ def test_private_nodes_need_no_public_control(count, arrived, outcome):
         for packet in build_facts().crafted
     )
     facts = build_facts(crafted=crafted)
-    assert judge_external_tunnel_packets(LAB.plan, facts, admin_ssh_control(LAB), private.values()).outcome == outcome
+    assert check_external_tunnel_packets(LAB.plan, facts, admin_ssh_control(LAB), private.values()).outcome == outcome

@@ -7,15 +7,6 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.analysis.mtu.path_mtu import (
-    judge_bulk_transfers,
-    judge_equal_mtu,
-    judge_mtu_headroom,
-    judge_no_flannel,
-    judge_no_ipip,
-    judge_pod_pmtu,
-    judge_same_encapsulation,
-)
 from meshproof.model.facts import (
     AddressPool,
     BulkTransfer,
@@ -31,6 +22,15 @@ from meshproof.model.facts import (
 from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.plan import Encapsulation, UnderlayPlan
 from meshproof.model.verdict import Outcome
+from meshproof.suites.mtu.test_path_mtu import (
+    test_bulk_transfers_do_not_stall,
+    test_encapsulation_is_consistent,
+    test_flannel_is_removed,
+    test_no_ipip_on_azure,
+    test_path_mtu_equals_pod_mtu,
+    test_pod_mtu_allows_for_overhead,
+    test_pod_mtu_is_consistent,
+)
 from tests.unit.analysis.world import healthy_world, remove_item
 
 WORLD = healthy_world()
@@ -90,12 +90,12 @@ def plan_for(cloud, path_mtu):
 
 
 def test_sufficient_headroom_is_met():
-    verdict = judge_mtu_headroom(TWO_REGIONS, mtu_facts())
+    verdict = test_pod_mtu_allows_for_overhead(TWO_REGIONS, mtu_facts())
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
 def test_pod_mtu_equal_to_underlay_is_violation():
-    verdict = judge_mtu_headroom(
+    verdict = test_pod_mtu_allows_for_overhead(
         TWO_REGIONS, mtu_facts(with_mtu(1500), lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu))
     )
     assert verdict.outcome is Outcome.VIOLATED
@@ -106,14 +106,16 @@ def test_pod_mtu_equal_to_underlay_is_violation():
 
 
 def test_measured_pmtu_overrides_higher_plan():
-    verdict = judge_mtu_headroom(TWO_REGIONS, mtu_facts(with_pmtu(1400), between_nodes))
+    verdict = test_pod_mtu_allows_for_overhead(TWO_REGIONS, mtu_facts(with_pmtu(1400), between_nodes))
     assert verdict.outcome is Outcome.VIOLATED
     assert "1350" in verdict.findings[0].expected
     assert "10.0.1.1 (next-hop MTU 1400)" in verdict.findings[0].cause
 
 
 def test_reports_underlay_black_hole():
-    verdict = judge_mtu_headroom(TWO_REGIONS, mtu_facts(with_pmtu(1400, OversizeFailure.SILENT_DROP), between_nodes))
+    verdict = test_pod_mtu_allows_for_overhead(
+        TWO_REGIONS, mtu_facts(with_pmtu(1400, OversizeFailure.SILENT_DROP), between_nodes)
+    )
     assert verdict.outcome is Outcome.VIOLATED
     assert "black hole from 1401 bytes" in verdict.findings[0].cause
 
@@ -129,30 +131,30 @@ def jumbo(pod_mtu):
 
 def test_aws_peering_limits_jumbo_frames():
     ipip = replace(plan_for("aws", 9001), encapsulation=Encapsulation.IPIP)
-    verdict = judge_mtu_headroom(ipip, jumbo(pod_mtu=8981))
+    verdict = test_pod_mtu_allows_for_overhead(ipip, jumbo(pod_mtu=8981))
     assert verdict.outcome is Outcome.VIOLATED
     assert "at most 8480" in verdict.findings[0].expected
-    assert judge_mtu_headroom(ipip, jumbo(pod_mtu=8480)).outcome is Outcome.MET
+    assert test_pod_mtu_allows_for_overhead(ipip, jumbo(pod_mtu=8480)).outcome is Outcome.MET
 
 
 def test_low_planned_pmtu_names_its_key():
-    verdict = judge_mtu_headroom(plan_for("aws", 1500), jumbo(pod_mtu=8451))
+    verdict = test_pod_mtu_allows_for_overhead(plan_for("aws", 1500), jumbo(pod_mtu=8451))
     assert "(underlay.path_mtu), though 8500 pass between nodes" in verdict.findings[0].cause
 
 
 def test_cloud_limit_applies_without_measurement():
-    verdict = judge_mtu_headroom(plan_for("aws", 9001), mtu_facts(with_mtu(8951), between_pods))
+    verdict = test_pod_mtu_allows_for_overhead(plan_for("aws", 9001), mtu_facts(with_mtu(8951), between_pods))
     assert verdict.outcome is Outcome.VIOLATED
     assert "1450" in verdict.findings[0].expected  # the measured PMTU is below both other limits
     unmeasured = [pmtu for pmtu in mtu_facts(with_mtu(8951), between_pods).paths if not pmtu.source.on_host]
-    verdict = judge_mtu_headroom(plan_for("aws", 9001), Mtu(tuple(unmeasured)))
+    verdict = test_pod_mtu_allows_for_overhead(plan_for("aws", 9001), Mtu(tuple(unmeasured)))
     assert "8500" in verdict.findings[0].cause
     assert any("not measured" in remark for remark in verdict.warnings)
 
 
 def test_route_mtu_overrides_interface_mtu():
     cilium = mtu_facts(lambda pmtu: replace(pmtu, interface_mtu=1500, route_mtu=1450), between_pods)
-    assert judge_mtu_headroom(plan_for("azure", 1500), cilium).outcome is Outcome.MET
+    assert test_pod_mtu_allows_for_overhead(plan_for("azure", 1500), cilium).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize(
@@ -166,29 +168,29 @@ def test_route_mtu_overrides_interface_mtu():
     ],
 )
 def test_unknown_headroom_is_inconclusive(facts):
-    assert judge_mtu_headroom(TWO_REGIONS, facts).outcome is Outcome.INCONCLUSIVE
+    assert test_pod_mtu_allows_for_overhead(TWO_REGIONS, facts).outcome is Outcome.INCONCLUSIVE
 
 
 # --- NET-MTU-002 ----------------------------------------------------------------------------------------------------
 
 
 def test_exactly_the_pod_mtu_passes():
-    verdict = judge_pod_pmtu(TWO_REGIONS, mtu_facts())
+    verdict = test_path_mtu_equals_pod_mtu(TWO_REGIONS, mtu_facts())
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
 def test_warns_about_unclamped_mss():
     narrow = mtu_facts(with_pmtu(1350, OversizeFailure.SILENT_DROP), between_pods)
-    assert any("TCP MSS 1398" in remark for remark in judge_pod_pmtu(TWO_REGIONS, narrow).warnings)
+    assert any("TCP MSS 1398" in remark for remark in test_path_mtu_equals_pod_mtu(TWO_REGIONS, narrow).warnings)
     clamped = replace(narrow, paths=tuple(replace(pmtu, mss=1298) for pmtu in narrow.paths))
-    assert not any("TCP" in remark for remark in judge_pod_pmtu(TWO_REGIONS, clamped).warnings)
+    assert not any("TCP" in remark for remark in test_path_mtu_equals_pod_mtu(TWO_REGIONS, clamped).warnings)
 
 
 def test_reports_black_hole_sizes():
     facts = mtu_facts(
         with_pmtu(1350, OversizeFailure.SILENT_DROP), lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu)
     )
-    verdict = judge_pod_pmtu(TWO_REGIONS, facts)
+    verdict = test_path_mtu_equals_pod_mtu(TWO_REGIONS, facts)
     assert verdict.outcome is Outcome.VIOLATED
     (finding,) = verdict.findings
     assert finding.subject == "us-east-1 -> us-east-2"
@@ -199,18 +201,18 @@ def test_reports_black_hole_sizes():
 def test_attributes_black_hole_to_underlay():
     facts = mtu_facts(with_pmtu(1350, OversizeFailure.SILENT_DROP), between_pods)
     nodes = tuple(with_pmtu(1400)(pmtu) if pmtu.source.on_host else pmtu for pmtu in facts.paths)
-    verdict = judge_pod_pmtu(TWO_REGIONS, replace(facts, paths=nodes))
+    verdict = test_path_mtu_equals_pod_mtu(TWO_REGIONS, replace(facts, paths=nodes))
     assert "the outer header has DF set" in verdict.findings[0].cause
 
 
 def test_names_source_of_fragmentation_needed():
-    verdict = judge_pod_pmtu(TWO_REGIONS, mtu_facts(with_pmtu(1350), between_pods))
+    verdict = test_path_mtu_equals_pod_mtu(TWO_REGIONS, mtu_facts(with_pmtu(1350), between_pods))
     assert verdict.outcome is Outcome.VIOLATED
     assert "Fragmentation Needed from 10.0.1.1 (next-hop MTU 1350)" in verdict.findings[0].observed
 
 
 def test_delivered_oversized_packet_is_violation():
-    verdict = judge_pod_pmtu(
+    verdict = test_path_mtu_equals_pod_mtu(
         TWO_REGIONS, mtu_facts(lambda pmtu: replace(pmtu, largest=1451, refused=None, refusal=None), between_pods)
     )
     assert verdict.outcome is Outcome.VIOLATED
@@ -219,11 +221,11 @@ def test_delivered_oversized_packet_is_violation():
 
 def test_silently_dropped_oversized_packet_is_violation():
     black_hole = mtu_facts(lambda pmtu: replace(pmtu, refusal=OversizeFailure.SILENT_DROP), between_pods)
-    assert judge_pod_pmtu(TWO_REGIONS, black_hole).outcome is Outcome.VIOLATED
+    assert test_path_mtu_equals_pod_mtu(TWO_REGIONS, black_hole).outcome is Outcome.VIOLATED
 
 
 def test_warns_about_underlay_fragmentation():
-    verdict = judge_pod_pmtu(TWO_REGIONS, mtu_facts(with_pmtu(1400), between_nodes))
+    verdict = test_path_mtu_equals_pod_mtu(TWO_REGIONS, mtu_facts(with_pmtu(1400), between_nodes))
     assert verdict.outcome is Outcome.MET
     assert "1500 bytes exceed the underlay PMTU of 1400" in verdict.warnings[0]
 
@@ -231,7 +233,7 @@ def test_warns_about_underlay_fragmentation():
 def test_names_the_affected_node():
     (name,) = {pmtu.source.node for pmtu in mtu_facts().paths if pmtu.source.node.endswith("east-1-node-3")}
     facts = mtu_facts(with_pmtu(1350), lambda pmtu: between_pods(pmtu) and pmtu.source.node == name)
-    (finding,) = judge_pod_pmtu(TWO_REGIONS, facts).findings
+    (finding,) = test_path_mtu_equals_pod_mtu(TWO_REGIONS, facts).findings
     assert finding.subject == "us-east-1-node-3 -> us-east-2"
 
 
@@ -244,7 +246,7 @@ def test_names_the_affected_node():
     ],
 )
 def test_unknown_pmtu_is_inconclusive(facts):
-    assert judge_pod_pmtu(TWO_REGIONS, facts).outcome is Outcome.INCONCLUSIVE
+    assert test_path_mtu_equals_pod_mtu(TWO_REGIONS, facts).outcome is Outcome.INCONCLUSIVE
 
 
 # --- NET-MTU-003 ----------------------------------------------------------------------------------------------------
@@ -257,11 +259,11 @@ def with_transfer(**fields) -> Mtu:
 
 
 def test_complete_transfers_are_met():
-    assert judge_bulk_transfers(TWO_REGIONS, mtu_facts()).outcome is Outcome.MET
+    assert test_bulk_transfers_do_not_stall(TWO_REGIONS, mtu_facts()).outcome is Outcome.MET
 
 
 def test_stall_is_violation():
-    verdict = judge_bulk_transfers(
+    verdict = test_bulk_transfers_do_not_stall(
         TWO_REGIONS, with_transfer(sent=1_400_000, longest_stall=4.5, seconds=4.7, retransmits=7)
     )
     assert verdict.outcome is Outcome.VIOLATED
@@ -270,26 +272,32 @@ def test_stall_is_violation():
 
 
 def test_stall_in_complete_transfer_is_violation():
-    assert judge_bulk_transfers(TWO_REGIONS, with_transfer(longest_stall=4.1)).outcome is Outcome.VIOLATED
+    assert test_bulk_transfers_do_not_stall(TWO_REGIONS, with_transfer(longest_stall=4.1)).outcome is Outcome.VIOLATED
 
 
 def test_incomplete_transfer_is_violation():
-    assert judge_bulk_transfers(TWO_REGIONS, with_transfer(sent=1000, seconds=30.0)).outcome is Outcome.VIOLATED
+    assert (
+        test_bulk_transfers_do_not_stall(TWO_REGIONS, with_transfer(sent=1000, seconds=30.0)).outcome
+        is Outcome.VIOLATED
+    )
 
 
 def test_unstarted_transfer_is_inconclusive():
     assert (
-        judge_bulk_transfers(TWO_REGIONS, with_transfer(sent=0, seconds=0.0, detail="refused")).outcome
+        test_bulk_transfers_do_not_stall(TWO_REGIONS, with_transfer(sent=0, seconds=0.0, detail="refused")).outcome
         is Outcome.INCONCLUSIVE
     )
-    assert judge_bulk_transfers(TWO_REGIONS, replace(mtu_facts(), transfers=())).outcome is Outcome.INCONCLUSIVE
+    assert (
+        test_bulk_transfers_do_not_stall(TWO_REGIONS, replace(mtu_facts(), transfers=())).outcome
+        is Outcome.INCONCLUSIVE
+    )
 
 
 # --- NET-MTU-006, 007, 008, 011 -------------------------------------------------------------------------------------
 
 
 def consistency(world):
-    return judge_same_encapsulation(world.plan, world.inventory, world.addressing, world.components)
+    return test_encapsulation_is_consistent(world.plan, world.inventory, world.addressing, world.components)
 
 
 def test_consistent_encapsulation_is_met():
@@ -324,7 +332,7 @@ def test_unknown_encapsulation_is_inconclusive():
 
 
 def ipip(world):
-    return judge_no_ipip(world.plan, world.inventory, world.addressing, world.components)
+    return test_no_ipip_on_azure(world.plan, world.inventory, world.addressing, world.components)
 
 
 AZURE = replace(WORLD, plan=plan_for("azure", 1500))
@@ -349,23 +357,23 @@ def test_unobserved_azure_nodes_are_inconclusive():
 
 
 def test_consistent_mtu_is_met():
-    assert judge_equal_mtu(TWO_REGIONS, INVENTORY, mtu_facts()).outcome is Outcome.MET
+    assert test_pod_mtu_is_consistent(TWO_REGIONS, INVENTORY, mtu_facts()).outcome is Outcome.MET
 
 
 def test_detects_different_pod_mtu():
     facts = mtu_facts(with_mtu(1400), lambda pmtu: between_pods(pmtu) and pmtu.source.node == "us-east-1-node-2")
-    verdict = judge_equal_mtu(TWO_REGIONS, INVENTORY, facts)
+    verdict = test_pod_mtu_is_consistent(TWO_REGIONS, INVENTORY, facts)
     assert verdict.outcome is Outcome.VIOLATED
     assert (verdict.findings[0].subject, verdict.findings[0].observed) == ("pods on us-east-1-node-2", "an MTU of 1400")
 
 
 def test_unknown_mtu_is_inconclusive():
-    assert judge_equal_mtu(PLAN, INVENTORY, mtu_facts()).outcome is Outcome.INCONCLUSIVE
-    assert judge_equal_mtu(TWO_REGIONS, INVENTORY, Mtu()).outcome is Outcome.INCONCLUSIVE
+    assert test_pod_mtu_is_consistent(PLAN, INVENTORY, mtu_facts()).outcome is Outcome.INCONCLUSIVE
+    assert test_pod_mtu_is_consistent(TWO_REGIONS, INVENTORY, Mtu()).outcome is Outcome.INCONCLUSIVE
 
 
 def flannel(world):
-    return judge_no_flannel(world.plan, world.inventory, world.forwarding)
+    return test_flannel_is_removed(world.plan, world.inventory, world.forwarding)
 
 
 def test_absent_flannel_is_met():
@@ -399,7 +407,7 @@ def test_unobserved_devices_are_inconclusive():
 def with_database_pod(**fields):
     end = next(each for each in ENDPOINTS if not each.on_host)
     pod = DatabasePodMtu(end.region, end.node, "cockroachdb-1", 1450, None, ("cali1", 1450))
-    return judge_pod_pmtu(TWO_REGIONS, replace(mtu_facts(), database_pods=(replace(pod, **fields),)))
+    return test_path_mtu_equals_pod_mtu(TWO_REGIONS, replace(mtu_facts(), database_pods=(replace(pod, **fields),)))
 
 
 @pytest.mark.parametrize("fields", [{}, {"interface_mtu": 1500, "route_mtu": 1450, "node_interface": ("lxc1", 1500)}])

@@ -7,11 +7,11 @@ import pytest
 
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.judges.closed_world import remainder_findings
-from meshproof.analysis.policy.judges.rules import judge_satisfiable
 from meshproof.analysis.policy.model import Flow, Protocol
 from meshproof.analysis.policy.read import world_of
 from meshproof.model.facts import PolicyObject
 from meshproof.model.plan import Cni
+from meshproof.suites.policy.test_rules import test_selectors_are_satisfiable
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.test_lint import lint_texts
 from tests.unit.analysis.policy.test_remainder import (
@@ -112,7 +112,9 @@ def test_calico_release_decides_enforcement(tiers, enforced):
     objects = (document("projectcalico.org/v3", "Tier", name, defaultAction="Pass") for name in tiers)
     policies = observed(anp("Deny", SQL), banp("Deny"), *objects)
     assert [each.path for each in world_of(policies, world.PLAN).policies] == enforced
-    assert sum("only Calico" in each for each in judge_satisfiable(world.PLAN, policies).warnings) == 2 - len(enforced)
+    assert sum(
+        "only Calico" in each for each in test_selectors_are_satisfiable(world.PLAN, policies).warnings
+    ) == 2 - len(enforced)
 
 
 @pytest.mark.parametrize("probed", [False, True])

@@ -8,17 +8,8 @@ from math import comb
 
 import pytest
 
-from meshproof.analysis.reachability.database_paths import judge_database_ports, judge_database_routes
-from meshproof.analysis.reachability.idle import judge_conntrack, judge_idle
 from meshproof.analysis.reachability.localization import localize
-from meshproof.analysis.reachability.loss import judge_flows, judge_loss
 from meshproof.analysis.reachability.node_pairs import affordable_pairs, plan_pairs
-from meshproof.analysis.reachability.performance import (
-    judge_jitter,
-    judge_latency,
-    judge_node_throughput,
-    judge_throughput,
-)
 from meshproof.model.facts import (
     Conntrack,
     ConntrackTable,
@@ -40,6 +31,18 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.statistics import binomial_tail, upper_bound
 from meshproof.model.verdict import Outcome
+from meshproof.suites.reachability.test_database_paths import (
+    test_database_ports_carry_full_size_segments,
+    test_kernel_selects_route_to_database,
+)
+from meshproof.suites.reachability.test_idle import test_conntrack_outlasts_keepalive, test_idle_connections_survive
+from meshproof.suites.reachability.test_loss import test_every_source_port_works, test_loss_within_budget
+from meshproof.suites.reachability.test_performance import (
+    test_jitter_within_budget,
+    test_latency_within_budget_and_like_peers,
+    test_throughput_of_every_node,
+    test_throughput_ratio_within_budget,
+)
 from tests.topologies import aws_calico
 
 PLAN = aws_calico("lab").plan
@@ -123,19 +126,19 @@ def loss(changed, **values):
     ],
 )
 def test_loss_is_violated_only_if_significant(changed, values, expected):
-    assert result(judge_loss(PLAN, loss(changed, **values))) == expected
+    assert result(test_loss_within_budget(PLAN, loss(changed, **values))) == expected
 
 
 @pytest.mark.parametrize(("delayed", "expected"), [(0, (VIOLATED, [X[1]])), (12, (MET, []))])
 def test_random_loss_is_not_a_bad_ecmp_path(delayed, expected):
     facts = loss(lambda p: X in (p.source, p.target), stuck=(40000, 40002), delayed=delayed)
-    assert result(judge_flows(PLAN, facts)) == expected
+    assert result(test_every_source_port_works(PLAN, facts)) == expected
 
 
 @pytest.mark.parametrize(("delayed", "outcome"), [(0, MET), (2, INCONCLUSIVE)])
 def test_kernel_that_moves_flows_cannot_rule_out_a_dead_path(delayed, outcome):
     facts = loss(lambda p: p.source == X, held=False, delayed=delayed)
-    assert judge_flows(replace(PLAN, encapsulation=Encapsulation.VXLAN), facts).outcome is outcome
+    assert test_every_source_port_works(replace(PLAN, encapsulation=Encapsulation.VXLAN), facts).outcome is outcome
 
 
 @pytest.mark.parametrize(
@@ -145,7 +148,10 @@ def test_kernel_that_moves_flows_cannot_rule_out_a_dead_path(delayed, outcome):
 def test_latency_and_jitter_ignore_outliers(microseconds, latency, jitter):
     rtts = (RttSample(p, tuple(microseconds) if X in (p.source, p.target) else (100,) * 16) for p in PAIRS)
     facts = PathPerformance((), rtts=tuple(rtts))
-    assert (result(judge_latency(PLAN, facts))[1], result(judge_jitter(PLAN, facts))[1]) == (latency, jitter)
+    assert (
+        result(test_latency_within_budget_and_like_peers(PLAN, facts))[1],
+        result(test_jitter_within_budget(PLAN, facts))[1],
+    ) == (latency, jitter)
 
 
 @pytest.mark.parametrize(
@@ -162,38 +168,44 @@ def test_throughput_is_violated_only_if_the_path_is_slow(rates, transfers, outco
     samples = (
         ThroughputSample(p, *rates, transfers) if p.source == X else ThroughputSample(p, *[4e7] * 3) for p in PAIRS
     )
-    assert judge_node_throughput(PLAN, PathPerformance((), transfers=tuple(samples))).outcome is outcome
+    assert test_throughput_of_every_node(PLAN, PathPerformance((), transfers=tuple(samples))).outcome is outcome
 
 
 def test_busy_receiver_does_not_violate_the_throughput_ratio():
     pairs = (RegionPairPerformance(a.name, b.name, 20, 1, 1, 5e6, 1e7, "", 9e6) for a, b in PLAN.ordered_pairs())
-    assert judge_throughput(PLAN, PathPerformance(tuple(pairs))).outcome is INCONCLUSIVE
+    assert test_throughput_ratio_within_budget(PLAN, PathPerformance(tuple(pairs))).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("control", "expected"), [(True, (VIOLATED, [X[1]])), (False, (INCONCLUSIVE, []))])
 def test_dead_idle_connection_needs_a_positive_control(control, expected):
     samples = (IdleSample(p, 25, X not in (p.source, p.target), False, control) for p in PAIRS)
-    assert result(judge_idle(PLAN, IdleConnections(tuple(samples)))) == expected
+    assert result(test_idle_connections_survive(PLAN, IdleConnections(tuple(samples)))) == expected
 
 
 @pytest.mark.parametrize(("seconds", "outcome"), [(60, "met"), (0, "inconclusive")])
 def test_idle_time_must_reach_the_soak(seconds, outcome):
     samples = (IdleSample(p, seconds if p.source == X else 60, True, False, True) for p in PAIRS)
     assert (
-        judge_idle(replace(PLAN, soak=timedelta(minutes=1)), IdleConnections(tuple(samples))).outcome.value == outcome
+        test_idle_connections_survive(
+            replace(PLAN, soak=timedelta(minutes=1)), IdleConnections(tuple(samples))
+        ).outcome.value
+        == outcome
     )
 
 
 def test_idle_verdict_gives_the_shortest_time():
     samples = (IdleSample(p, 12 if p.source == X else 20, True, False, True) for p in PAIRS)
-    assert "idle for 12 s" in judge_idle(PLAN, IdleConnections(tuple(samples))).observed
+    assert "idle for 12 s" in test_idle_connections_survive(PLAN, IdleConnections(tuple(samples))).observed
 
 
 @pytest.mark.parametrize(
     ("entries", "timeout", "outcome"), [(80, 7201, MET), (81, 7201, VIOLATED), (0, 7200, VIOLATED)]
 )
 def test_conntrack_limits(entries, timeout, outcome):
-    assert judge_conntrack(PLAN, Conntrack((ConntrackTable(*X, entries, 100, timeout, True),))).outcome is outcome
+    assert (
+        test_conntrack_outlasts_keepalive(PLAN, Conntrack((ConntrackTable(*X, entries, 100, timeout, True),))).outcome
+        is outcome
+    )
 
 
 @pytest.mark.parametrize(
@@ -215,7 +227,7 @@ def test_slow_database_is_not_a_path_fault(outcomes, outcome, layer):
         for p in PAIRS
         if p.target == Y
     )
-    verdict = judge_database_ports(PLAN, DatabasePorts(tuple(exchanges)))
+    verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts(tuple(exchanges)))
     assert (verdict.outcome, verdict.layer) == (outcome, layer)
 
 
@@ -226,7 +238,7 @@ def test_route_lookups():
             RouteLookup(PAIRS[0], "db-0", address, origin, (26257,), route, "dev tunl0")
             for origin, route in ((None, own), (address + 1, forwarded))
         )
-        return judge_database_routes(DatabaseRoutes(tuple(lookups))).outcome
+        return test_kernel_selects_route_to_database(DatabaseRoutes(tuple(lookups))).outcome
 
     assert Counter(judge(route, route) for route in ("blackhole", "via 10.0.0.1 dev eth0")) == {VIOLATED: 2}
     assert judge("dev tunl0", "rejected by rp_filter") is MET
@@ -237,18 +249,24 @@ def test_idle_connections_that_only_one_side_opened_die(size):
     """A NAT gateway or a stateful firewall tracks only the connections that leave its region."""
     samples = (IdleSample(p, 600, p.regions != (A, B), False, True) for p in plan_pairs(nodes(size, size, size)))
     place = f"{A} -> {B}" if size > 1 else f"{A}-n0 -> {B}-n0"
-    assert result(judge_idle(PLAN, IdleConnections(tuple(samples)))) == (VIOLATED, [place])
+    assert result(test_idle_connections_survive(PLAN, IdleConnections(tuple(samples)))) == (VIOLATED, [place])
 
 
 def test_handshakes_that_only_one_side_starts_are_lost():
-    assert result(judge_loss(PLAN, loss(lambda p: p.regions == (A, B), delayed=12))) == (VIOLATED, [f"{A} -> {B}"])
+    assert result(test_loss_within_budget(PLAN, loss(lambda p: p.regions == (A, B), delayed=12))) == (
+        VIOLATED,
+        [f"{A} -> {B}"],
+    )
 
 
 def test_one_stuck_flow_does_not_hide_lost_datagrams():
     facts = loss(lambda p: X in (p.source, p.target), lost_datagrams=12)
     stuck = (replace(each, stuck=(40000,)) if each.pair.source == X else each for each in facts.samples)
     facts = PacketLoss(tuple(stuck))
-    assert (judge_flows(PLAN, facts).outcome, result(judge_loss(PLAN, facts))) == (MET, (VIOLATED, [X[1]]))
+    assert (test_every_source_port_works(PLAN, facts).outcome, result(test_loss_within_budget(PLAN, facts))) == (
+        MET,
+        (VIOLATED, [X[1]]),
+    )
 
 
 def database_ports(changed, **values):
@@ -260,11 +278,13 @@ def database_ports(changed, **values):
 
 def test_delay_to_one_database_pod():
     facts = database_ports(lambda p: p.target == Y, rtt_us=16000)
-    assert result(judge_database_ports(PLAN, facts)) == (VIOLATED, [f"any node -> {Y[1]}"])
+    assert result(test_database_ports_carry_full_size_segments(PLAN, facts)) == (VIOLATED, [f"any node -> {Y[1]}"])
 
 
 @pytest.mark.parametrize(("acked", "outcome"), [(265, INCONCLUSIVE), (9800, MET)])
 def test_server_that_closes_before_a_full_size_segment_proves_nothing(acked, outcome):
-    verdict = judge_database_ports(PLAN, database_ports(lambda p: True, acked=acked, received=0))
+    verdict = test_database_ports_carry_full_size_segments(
+        PLAN, database_ports(lambda p: True, acked=acked, received=0)
+    )
     assert verdict.outcome is outcome
     assert outcome is not MET or "does not fill a segment" in str(verdict)

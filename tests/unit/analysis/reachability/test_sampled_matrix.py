@@ -6,15 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.reachability.matrix import (
-    judge_between_clusters,
-    judge_inside_clusters,
-    judge_node_pairs,
-    judge_source_preserved,
-)
+from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.analysis.reachability.sampling import choose_pairs
 from meshproof.model.facts import AgentHealth, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
 from meshproof.model.verdict import Outcome
+from meshproof.suites.reachability.test_matrix import check_between_clusters, check_inside_clusters, check_node_pairs
 from tests.unit.analysis.world import World, healthy_world
 
 PODS_PER_NODE = 3
@@ -41,9 +37,9 @@ def sample_of(matrix: ReachabilityMatrix) -> ReachabilityMatrix:
 
 def test_met_verdict_reports_coverage(sampled: World) -> None:
     for verdict in (
-        judge_between_clusters(sampled.plan, sampled.reachability, ProbeProtocol.TCP),
-        judge_inside_clusters(sampled.plan, sampled.reachability),
-        judge_source_preserved(sampled.inventory, sampled.reachability),
+        check_between_clusters(sampled.plan, sampled.reachability, ProbeProtocol.TCP),
+        check_inside_clusters(sampled.plan, sampled.reachability),
+        check_source_preserved(sampled.inventory, sampled.reachability),
     ):
         assert verdict.outcome is Outcome.MET
         assert "(sampled: all node pairs, 10% of pod pairs)" in verdict.observed
@@ -52,15 +48,15 @@ def test_met_verdict_reports_coverage(sampled: World) -> None:
 def test_warns_of_sampling_for_any_outcome(sampled: World) -> None:
     dropped = tuple(replace(probe, outcome=ProbeOutcome.DROPPED) for probe in sampled.reachability.probes)
     for matrix in (sampled.reachability, replace(sampled.reachability, probes=dropped)):
-        (remark,) = judge_node_pairs(sampled.plan, sampled.inventory, matrix).warnings
+        (remark,) = check_node_pairs(sampled.plan, sampled.inventory, matrix).warnings
         assert "10% of pod pairs" in remark
     unsampled = replace(sampled.reachability, sampling=None)
-    assert not judge_node_pairs(sampled.plan, sampled.inventory, unsampled).warnings
+    assert not check_node_pairs(sampled.plan, sampled.inventory, unsampled).warnings
 
 
 def test_full_matrix_requires_all_pod_pairs(sampled: World) -> None:
     unexplained = replace(sampled.reachability, sampling=None)
-    verdict = judge_between_clusters(sampled.plan, unexplained, ProbeProtocol.TCP)
+    verdict = check_between_clusters(sampled.plan, unexplained, ProbeProtocol.TCP)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "sample" not in verdict.observed
 
@@ -79,9 +75,9 @@ def test_omitted_node_pair_is_gap(sampled: World, same_cluster: bool) -> None:
     )
     incomplete = replace(matrix, probes=kept)
     verdict = (
-        judge_inside_clusters(sampled.plan, incomplete)
+        check_inside_clusters(sampled.plan, incomplete)
         if same_cluster
-        else judge_between_clusters(sampled.plan, incomplete, ProbeProtocol.TCP)
+        else check_between_clusters(sampled.plan, incomplete, ProbeProtocol.TCP)
     )
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert target.node in verdict.observed
@@ -95,4 +91,4 @@ def test_low_coverage_is_not_rounded_to_zero() -> None:
     agents = tuple(AgentHealth(index, loopback_ok=True) for index in range(len(endpoints)))
     sampling = Sampling("run", node_pairs=12, pod_pairs=12, all_pod_pairs=104 * 103)
     large = replace(matrix, endpoints=endpoints, agents=agents, sampling=sampling)
-    assert "0.11% of pod pairs" in judge_source_preserved(world.inventory, large).observed
+    assert "0.11% of pod pairs" in check_source_preserved(world.inventory, large).observed

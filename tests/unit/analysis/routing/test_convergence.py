@@ -13,7 +13,7 @@ from meshproof.analysis.routing.convergence import (
     Sample,
     TimelineEntry,
     build_timeline,
-    judge_convergence,
+    check_convergence,
 )
 from meshproof.model.facts import Gap
 from meshproof.model.layer import Layer
@@ -33,7 +33,7 @@ def series(observer, *states, since=100.0):
 
 
 def judge(*samples, changes=(ADDED,), gaps=(), remarks=()):
-    return judge_convergence("the route converges", ConvergenceHistory(changes, tuple(samples), gaps, remarks))
+    return check_convergence("the route converges", ConvergenceHistory(changes, tuple(samples), gaps, remarks))
 
 
 def test_convergence_within_budget_is_met():

@@ -6,10 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.addressing import allocation
-from meshproof.analysis.routing import native
-from meshproof.analysis.underlay import vpc
-from meshproof.analysis.underlay.security_groups import rules
 from meshproof.model.facts import (
     Addressing,
     CloudRoute,
@@ -24,6 +20,12 @@ from meshproof.model.facts import (
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.native import read_addressing, read_datapath
+from meshproof.suites.addressing import test_allocation
+from meshproof.suites.reachability import test_native
+from meshproof.suites.routing.test_routes import check_node_routes
+from meshproof.suites.routing.test_vpc import test_vpc_routes_pod_cidrs_to_nodes
+from meshproof.suites.underlay import test_security_groups
+from meshproof.suites.underlay.test_vpc import test_routes_lead_to_remote_vpcs
 from tests.unit.analysis.underlay.cloud_world import aws
 from tests.unit.analysis.world import address, healthy_world, network
 
@@ -52,7 +54,7 @@ def route(prefix, kind, *gateways):
     ],
 )
 def test_node_routes(routes, outcome, message):
-    verdict = native.judge_node_routes(PLAN, WORLD.inventory, Forwarding(routes, ()))
+    verdict = check_node_routes(PLAN, WORLD.inventory, Forwarding(routes, ()))
     assert verdict.outcome is outcome
     assert message in verdict.observed
 
@@ -65,8 +67,8 @@ def with_routes(routes_of):
 def test_the_vpc_routes_each_pod_cidr_to_its_node(via, outcome):
     blocks = WORLD.addressing.blocks
     networks = with_routes(lambda _: [CloudRoute(b.cidr, RouteTarget.INSTANCE, via or b.node) for b in blocks])
-    assert vpc.judge_pod_cidr_routes(PLAN, WORLD.inventory, WORLD.addressing, networks).outcome is outcome
-    unread = vpc.judge_pod_cidr_routes(PLAN, WORLD.inventory, Addressing((), ()), networks)
+    assert test_vpc_routes_pod_cidrs_to_nodes(PLAN, WORLD.inventory, WORLD.addressing, networks).outcome is outcome
+    unread = test_vpc_routes_pod_cidrs_to_nodes(PLAN, WORLD.inventory, Addressing((), ()), networks)
     assert unread.outcome is Outcome.INCONCLUSIVE
 
 
@@ -75,22 +77,22 @@ def test_remote_pod_cidrs_need_peering_routes():
         ends = [end for end in aws().networks.peerings if end.region == table.region]
         return [CloudRoute(PLAN.region(end.peer_region).pod_cidr, RouteTarget.PEERING, end.name) for end in ends]
 
-    assert vpc.judge_routes_to_regions(PLAN, aws().networks).outcome is Outcome.VIOLATED
-    assert vpc.judge_routes_to_regions(PLAN, with_routes(peered)).outcome is Outcome.MET
+    assert test_routes_lead_to_remote_vpcs(PLAN, aws().networks).outcome is Outcome.VIOLATED
+    assert test_routes_lead_to_remote_vpcs(PLAN, with_routes(peered)).outcome is Outcome.MET
 
 
 def test_security_groups_must_allow_pod_addresses():
     rule = SecurityRule("pods", True, None, tuple(region.pod_cidr for region in PLAN.regions))
     opened = aws().edit("security_groups", lambda group: replace(group, rules=(*group.rules, rule)))
-    assert rules.judge_tunnel_rules(PLAN, aws().networks).outcome is Outcome.VIOLATED
-    assert rules.judge_tunnel_rules(PLAN, opened.networks).outcome is Outcome.MET
+    assert test_security_groups.test_security_groups_allow_tunnel(PLAN, aws().networks).outcome is Outcome.VIOLATED
+    assert test_security_groups.test_security_groups_allow_tunnel(PLAN, opened.networks).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize(("ttl", "outcome"), [(60, Outcome.MET), (59, Outcome.VIOLATED), (None, Outcome.INCONCLUSIVE)])
 def test_hops_are_compared_with_a_traceroute_between_nodes(ttl, outcome):
     matrix = WORLD.edit("reachability", "probes", lambda probe: replace(probe, ttl=ttl)).reachability
     traces = tuple(Traceroute(a, b, (None, None, b.address), True) for a in matrix.endpoints for b in matrix.endpoints)
-    assert native.judge_hop_count(PLAN, matrix, Underlay(traces)).outcome is outcome
+    assert test_native.test_native_routing_has_no_extra_hops(PLAN, matrix, Underlay(traces)).outcome is outcome
 
 
 def node(*cidrs):
@@ -100,7 +102,7 @@ def node(*cidrs):
 def test_blocks_are_the_pod_cidrs_of_nodes():
     addressing = read_addressing(EAST, [node("192.168.64.0/26", "fd00::/64")], [])
     assert [block.cidr for block in addressing.blocks] == [network("192.168.64.0/26")]
-    assert allocation.judge_blocks_in_pod_cidr(PLAN, addressing).outcome is Outcome.VIOLATED
+    assert test_allocation.test_blocks_are_in_pod_cidr(PLAN, addressing).outcome is Outcome.VIOLATED
 
 
 def test_addresses_from_the_vpc_must_be_declared():
@@ -109,7 +111,9 @@ def test_addresses_from_the_vpc_must_be_declared():
     region = replace(EAST, block_size=32, pod_cidr=EAST.node_cidr)
     addressing = read_addressing(region, [node()], [pod])
     assert [block.cidr for block in addressing.blocks] == [network("10.0.1.77/32")]
-    verdict = allocation.judge_cidrs_disjoint(replace(PLAN, regions=(region,)), addressing, WORLD.configuration)
+    verdict = test_allocation.test_all_cidrs_are_disjoint(
+        replace(PLAN, regions=(region,)), addressing, WORLD.configuration
+    )
     assert verdict.outcome is Outcome.MET
 
 

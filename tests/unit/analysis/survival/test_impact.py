@@ -5,12 +5,13 @@ from itertools import combinations, product
 
 import pytest
 
-from meshproof.analysis.formation.placement import judge_replica_placement, judge_zone_goals, survival_table
-from meshproof.analysis.survival.failover import judge_primary_lost
+from meshproof.analysis.formation.placement import check_zone_goals, survival_table
 from meshproof.analysis.survival.impact import missing_acceptance, predict_impact
 from meshproof.model.facts import COCKROACHDB, Gap, Impact, Placement, Replica, SurvivalGoal, ZoneConfiguration
 from meshproof.model.fleet import OutageMode
 from meshproof.model.verdict import Outcome
+from meshproof.suites.formation.test_placement import test_replicas_are_spread_over_the_regions
+from meshproof.suites.survival.test_failover import test_failover_from_primary_region
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import cockroachdb, postgresql
 from tests.unit.analysis.survival.outage_samples import outage
@@ -121,19 +122,19 @@ def test_table_says_why_and_no_verdict_contradicts_it(database, why):
     assert [cell.survives for cell in table] == [False, True, True]
     assert why in table[0].why
     verdicts = (
-        judge_replica_placement(plan, database),
-        judge_zone_goals(plan, database),
-        judge_primary_lost(plan, [outage()], database),
+        test_replicas_are_spread_over_the_regions(plan, database),
+        check_zone_goals(plan, database),
+        test_failover_from_primary_region(plan, [outage()], database),
     )
     assert {verdict.outcome for verdict in verdicts} == {Outcome.VIOLATED}
-    assert "shop cannot survive" in judge_zone_goals(planned(), database).warnings[0]
+    assert "shop cannot survive" in check_zone_goals(planned(), database).warnings[0]
 
 
 def test_database_without_a_goal_is_judged_alike():
     plan, database = planned(must_survive=("shop",)), facts(goal=None)
     assert (
-        judge_zone_goals(plan, database).outcome
-        is judge_primary_lost(plan, [outage()], database).outcome
+        check_zone_goals(plan, database).outcome
+        is test_failover_from_primary_region(plan, [outage()], database).outcome
         is Outcome.MET
     )
 
@@ -144,7 +145,11 @@ def test_database_without_a_goal_is_judged_alike():
 def test_single_region_data_can_be_declared(declared, outcome):
     plan = planned(single_region=(declared,), must_survive=("shop",) if "." in declared else ())
     database = facts((1, 2, 3), goal=None)
-    assert judge_replica_placement(plan, database).outcome is judge_zone_goals(plan, database).outcome is outcome
+    assert (
+        test_replicas_are_spread_over_the_regions(plan, database).outcome
+        is check_zone_goals(plan, database).outcome
+        is outcome
+    )
     assert survival_table(plan, database)[0].survives is False
     assert predict_impact(plan, database, OutageMode.PODS, [A]).databases == ("shop",), "declaring accepts no outage"
 
@@ -156,16 +161,16 @@ def test_table_and_verdicts_locate_replicas_as_the_prediction_does():
     database = replace(database, placement=(system, mislabelled, items))
     plan = planned(must_survive=("shop",))
     assert [cell.survives for cell in survival_table(plan, database)] == [False, True, True]
-    assert judge_replica_placement(plan, database).outcome is judge_zone_goals(plan, database).outcome
-    assert judge_zone_goals(plan, database).outcome is Outcome.VIOLATED
+    assert test_replicas_are_spread_over_the_regions(plan, database).outcome is check_zone_goals(plan, database).outcome
+    assert check_zone_goals(plan, database).outcome is Outcome.VIOLATED
 
 
 def test_zone_goal_with_surviving_voters():
     plan, database = planned(must_survive=("shop",)), facts(goal="zone")
     assert predict_impact(plan, database, OutageMode.POWER, [A]) == Impact()
     assert [cell.survives for cell in survival_table(plan, database)] == [True] * 3
-    assert 'its goal is "zone", so nothing keeps' in judge_zone_goals(plan, database).observed
-    assert "shop has no survival goal that covers a region" in judge_zone_goals(planned(), database).warnings[0]
+    assert 'its goal is "zone", so nothing keeps' in check_zone_goals(plan, database).observed
+    assert "shop has no survival goal that covers a region" in check_zone_goals(planned(), database).warnings[0]
 
 
 def test_stand_in_in_two_regions_survives_neither():
@@ -177,7 +182,7 @@ def test_stand_in_in_two_regions_survives_neither():
     )
     assert predict_impact(plan, database, OutageMode.POWER, [B]).databases == ("system",)
     assert {cell.survives for cell in survival_table(plan, database)} == {False}
-    assert judge_replica_placement(plan, database).outcome is Outcome.VIOLATED
+    assert test_replicas_are_spread_over_the_regions(plan, database).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize(

@@ -8,22 +8,31 @@ from datetime import timedelta
 import pytest
 
 from meshproof.analysis.survival.availability import format_errors
-from meshproof.analysis.survival.control_plane import judge_control_plane, judge_no_restarts, judge_routing
 from meshproof.analysis.survival.downtime import downtime_rows
-from meshproof.analysis.survival.failover import (
-    judge_client_failover,
-    judge_isolation,
-    judge_pods_lost,
-    judge_primary_lost,
-)
-from meshproof.analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
-from meshproof.analysis.survival.recovery import judge_durability, judge_rejoin, judge_shutdown
+from meshproof.analysis.survival.recovery import check_durability
 from meshproof.model.facts import Gap
 from meshproof.model.facts.database import Placement, Replica, SurvivalGoal
 from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.facts.outage import Impact, Milestone, OutageEvent, PathSample, PodTermination
 from meshproof.model.fleet import OutageMode
 from meshproof.model.verdict import Outcome
+from meshproof.suites.survival.test_control_plane import (
+    test_healthy_regions_do_not_restart,
+    test_sessions_survive_control_plane_outage,
+    test_sessions_survive_routing_restart,
+)
+from meshproof.suites.survival.test_failover import (
+    test_clients_fail_over_to_remote_region,
+    test_failover_after_partition,
+    test_failover_after_pod_loss,
+    test_failover_from_primary_region,
+)
+from meshproof.suites.survival.test_quorum import (
+    test_isolated_region_accepts_no_writes,
+    test_quorum_loss_stops_writes_without_data_loss,
+    test_recovery_from_pod_loss_in_every_region,
+)
+from meshproof.suites.survival.test_recovery import test_graceful_shutdown, test_regions_rejoin_automatically
 from tests.unit.analysis.survival.outage_samples import (
     DATABASE,
     EFFECTIVE,
@@ -95,19 +104,19 @@ def stall(region, since, until):
 
 
 CASES = {
-    "001": (judge_pods_lost, IN_TURN),
-    "002": (judge_isolation, [ISOLATED]),
-    "003": (judge_no_split_brain, [ISOLATED]),
-    "004": (judge_rejoin, [ISOLATED, *IN_TURN, TWO]),
-    "005": (judge_durability, [ISOLATED, *IN_TURN, TWO]),
-    "006": (lambda plan, outages: judge_two_regions(plan, outages, DATABASE), [TWO]),
-    "007": (lambda plan, outages: judge_pod_loss_per_region(plan, outages, DATABASE), [EACH]),
-    "008": (judge_control_plane, [CONTROL_PLANE]),
-    "009": (judge_routing, [ROUTING]),
-    "010": (judge_no_restarts, [ISOLATED, *IN_TURN]),
-    "011": (lambda plan, outages: judge_primary_lost(plan, outages, DATABASE), [ISOLATED]),
-    "013": (judge_shutdown, [SHUTDOWN]),
-    "014": (judge_client_failover, IN_TURN),
+    "001": (test_failover_after_pod_loss, IN_TURN),
+    "002": (test_failover_after_partition, [ISOLATED]),
+    "003": (test_isolated_region_accepts_no_writes, [ISOLATED]),
+    "004": (test_regions_rejoin_automatically, [ISOLATED, *IN_TURN, TWO]),
+    "005": (check_durability, [ISOLATED, *IN_TURN, TWO]),
+    "006": (lambda plan, outages: test_quorum_loss_stops_writes_without_data_loss(plan, outages, DATABASE), [TWO]),
+    "007": (lambda plan, outages: test_recovery_from_pod_loss_in_every_region(plan, outages, DATABASE), [EACH]),
+    "008": (test_sessions_survive_control_plane_outage, [CONTROL_PLANE]),
+    "009": (test_sessions_survive_routing_restart, [ROUTING]),
+    "010": (test_healthy_regions_do_not_restart, [ISOLATED, *IN_TURN]),
+    "011": (lambda plan, outages: test_failover_from_primary_region(plan, outages, DATABASE), [ISOLATED]),
+    "013": (test_graceful_shutdown, [SHUTDOWN]),
+    "014": (test_clients_fail_over_to_remote_region, IN_TURN),
 }
 ALL_OUTAGES = [*IN_TURN, ISOLATED, TWO, EACH, CONTROL_PLANE, ROUTING, SHUTDOWN]
 
@@ -203,7 +212,7 @@ class TestFailover:
 
 def test_healing_between_acks_is_not_downtime():
     quiet = moved(outage(downtime={A: UNTIL_HEALED}), Milestone.HEALING, 49.99)
-    assert judge_pods_lost(PLAN, [quiet, *IN_TURN[1:]]).outcome is MET
+    assert test_failover_after_pod_loss(PLAN, [quiet, *IN_TURN[1:]]).outcome is MET
     assert all(row.resumed and row.within_budget for row in downtime_rows(PLAN, quiet) if row.region != A)
 
 
@@ -216,7 +225,7 @@ def test_precondition_failures_are_not_errors():
             else o
         ),
     )
-    assert "no client errors" in judge_pods_lost(PLAN, [declined]).observed
+    assert "no client errors" in test_failover_after_pod_loss(PLAN, [declined]).observed
 
 
 @pytest.mark.parametrize(
@@ -270,8 +279,10 @@ def test_hitless_modes_use_stall_budget():
 
 
 def test_regions_that_were_not_lost_are_named():
-    assert judge_pods_lost(PLAN, IN_TURN[:2]).warnings == (f"the loss of {C} was not tested: it needs --outages all",)
-    assert not judge_pods_lost(PLAN, IN_TURN).warnings
+    assert test_failover_after_pod_loss(PLAN, IN_TURN[:2]).warnings == (
+        f"the loss of {C} was not tested: it needs --outages all",
+    )
+    assert not test_failover_after_pod_loss(PLAN, IN_TURN).warnings
 
 
 def test_read_downtime_alone_violates():
@@ -285,7 +296,7 @@ def test_read_downtime_alone_violates():
             else operation
         ),
     )
-    verdict = judge_pods_lost(PLAN, [record, *IN_TURN[1:]])
+    verdict = test_failover_after_pod_loss(PLAN, [record, *IN_TURN[1:]])
     assert verdict.outcome is VIOLATED
     assert f"reads in {B}" in verdict.observed
     assert len(verdict.findings) == 1
@@ -294,7 +305,7 @@ def test_read_downtime_alone_violates():
 class TestSplitBrain:
     def test_minority_acknowledges_write(self):
         split = outage(OutageMode.ISOLATION, downtime={A: (0, 0), B: FAILOVER, C: FAILOVER})
-        verdict = judge_no_split_brain(PLAN, [split])
+        verdict = test_isolated_region_accepts_no_writes(PLAN, [split])
         assert verdict.outcome is VIOLATED
         assert "acknowledged" in verdict.observed
 
@@ -304,64 +315,67 @@ class TestSplitBrain:
                 return replace(operation, result=OperationResult.OK, completed=51.0)
             return operation
 
-        assert judge_no_split_brain(PLAN, [with_operations(ISOLATED, hang)]).outcome is MET
+        assert test_isolated_region_accepts_no_writes(PLAN, [with_operations(ISOLATED, hang)]).outcome is MET
 
     def test_pod_stays_ready(self):
         ready = replace(ISOLATED, readiness=tuple(replace(sample, ready=True) for sample in ISOLATED.readiness))
-        verdict = judge_no_split_brain(PLAN, [ready])
+        verdict = test_isolated_region_accepts_no_writes(PLAN, [ready])
         assert verdict.outcome is VIOLATED
         assert "still ready" in verdict.observed
 
     def test_no_write_attempted(self):
         idle = with_operations(ISOLATED, drop_operations(A, EFFECTIVE, HEALED))
-        assert judge_no_split_brain(PLAN, [idle]).outcome is INCONCLUSIVE
+        assert test_isolated_region_accepts_no_writes(PLAN, [idle]).outcome is INCONCLUSIVE
 
     def test_no_baseline(self):
         idle = with_operations(ISOLATED, drop_operations(A, 0, INJECTING))
-        assert judge_no_split_brain(PLAN, [idle]).outcome is INCONCLUSIVE
+        assert test_isolated_region_accepts_no_writes(PLAN, [idle]).outcome is INCONCLUSIVE
 
     @pytest.mark.parametrize(("since", "until"), [(0, INJECTING), (EFFECTIVE, HEALED)])
     def test_readiness_not_sampled(self, since, until):
         unsampled = replace(ISOLATED, readiness=tuple(s for s in ISOLATED.readiness if not since <= s.at < until))
-        assert judge_no_split_brain(PLAN, [unsampled]).outcome is INCONCLUSIVE
+        assert test_isolated_region_accepts_no_writes(PLAN, [unsampled]).outcome is INCONCLUSIVE
 
 
 class TestRejoin:
     def test_budget_exceeded(self):
         late = without(ISOLATED, Milestone.RECOVERED)
-        assert judge_rejoin(with_budgets(rejoin=10), [late]).outcome is VIOLATED
-        assert judge_rejoin(with_budgets(rejoin=1), [ISOLATED]).outcome is VIOLATED
+        assert test_regions_rejoin_automatically(with_budgets(rejoin=10), [late]).outcome is VIOLATED
+        assert test_regions_rejoin_automatically(with_budgets(rejoin=1), [ISOLATED]).outcome is VIOLATED
 
     def test_no_rejoin_after_shutdown(self):
         unrecovered = without(outage(OutageMode.SHUTDOWN), Milestone.RECOVERED)
-        assert judge_rejoin(with_budgets(rejoin=10), [ISOLATED, unrecovered]).outcome is VIOLATED
+        assert test_regions_rejoin_automatically(with_budgets(rejoin=10), [ISOLATED, unrecovered]).outcome is VIOLATED
 
     def test_observation_too_short(self):
-        assert judge_rejoin(PLAN, [without(ISOLATED, Milestone.RECOVERED)]).outcome is INCONCLUSIVE
+        assert test_regions_rejoin_automatically(PLAN, [without(ISOLATED, Milestone.RECOVERED)]).outcome is INCONCLUSIVE
 
     def test_budget_exceeded_without_final_reads(self):
         unreadable = Gap("", "final reads", "session is read-only", ("finals",))
         broken = replace(without(ISOLATED, Milestone.RECOVERED), gaps=(unreadable,))
-        assert judge_rejoin(with_budgets(rejoin=1), [broken]).outcome is VIOLATED
+        assert test_regions_rejoin_automatically(with_budgets(rejoin=1), [broken]).outcome is VIOLATED
 
     def test_divergent_regions(self):
         first, *others = ISOLATED.finals
         divergent = replace(ISOLATED, finals=(replace(first, output=first.output[:-5]), *others))
-        assert judge_rejoin(PLAN, [divergent]).outcome is VIOLATED
+        assert test_regions_rejoin_automatically(PLAN, [divergent]).outcome is VIOLATED
 
     def test_missing_final_read(self):
-        assert judge_rejoin(PLAN, [replace(ISOLATED, finals=ISOLATED.finals[1:])]).outcome is INCONCLUSIVE
+        assert (
+            test_regions_rejoin_automatically(PLAN, [replace(ISOLATED, finals=ISOLATED.finals[1:])]).outcome
+            is INCONCLUSIVE
+        )
 
     def test_restored_region_is_idle(self):
         idle = with_operations(ISOLATED, drop_operations(A, HEALED))
-        assert judge_rejoin(PLAN, [idle]).outcome is INCONCLUSIVE
+        assert test_regions_rejoin_automatically(PLAN, [idle]).outcome is INCONCLUSIVE
 
     def test_stall_during_rejoin(self):
         stalled = outage(OutageMode.ISOLATION, downtime={A: UNTIL_HEALED, B: (50.5, 56.0)})
-        verdict = judge_rejoin(PLAN, [stalled])
+        verdict = test_regions_rejoin_automatically(PLAN, [stalled])
         assert verdict.outcome is MET
         assert any("stalled for" in warning for warning in verdict.warnings)
-        assert judge_rejoin(with_budgets(rto=5), [stalled]).outcome is VIOLATED
+        assert test_regions_rejoin_automatically(with_budgets(rto=5), [stalled]).outcome is VIOLATED
 
 
 class TestDurability:
@@ -369,7 +383,7 @@ class TestDurability:
         return replace(record, finals=tuple(replace(final, output=final.output[count:]) for final in record.finals))
 
     def test_lost_write(self):
-        verdict = judge_durability(PLAN, [*IN_TURN, self.lose(ISOLATED)])
+        verdict = check_durability(PLAN, [*IN_TURN, self.lose(ISOLATED)])
         assert verdict.outcome is VIOLATED
         assert "acknowledged" in verdict.observed
         assert "lost write" in verdict.observed
@@ -379,48 +393,54 @@ class TestDurability:
         rereads = [replace(final, output=final.output[3:]) for final in first.finals]
         later = [replace(f, invoked=f.invoked + 100, completed=f.completed + 100) for f in rereads]
         second = replace(others[0], rereads=tuple(later))
-        assert judge_durability(PLAN, [first, others[0]]).outcome is MET
-        verdict = judge_durability(PLAN, [first, second])
+        assert check_durability(PLAN, [first, others[0]]).outcome is MET
+        verdict = check_durability(PLAN, [first, second])
         assert verdict.outcome is VIOLATED
         assert {finding.subject for finding in verdict.findings} == {f"{first.name}: lost write"}
 
     def test_no_final_read(self):
-        assert judge_durability(PLAN, [replace(ISOLATED, finals=())]).outcome is INCONCLUSIVE
+        assert check_durability(PLAN, [replace(ISOLATED, finals=())]).outcome is INCONCLUSIVE
 
     def test_no_writes(self):
         idle = with_operations(
             ISOLATED, lambda operation: None if operation.op_type is OperationType.APPEND else operation
         )
-        assert judge_durability(PLAN, [idle]).outcome is not MET
+        assert check_durability(PLAN, [idle]).outcome is not MET
 
 
 class TestTwoRegions:
     def test_resumes_with_one_region_restored(self):
-        assert judge_two_regions(PLAN, [staged_recovery(52.0)], DATABASE).outcome is MET
+        assert test_quorum_loss_stops_writes_without_data_loss(PLAN, [staged_recovery(52.0)], DATABASE).outcome is MET
 
     def test_resumes_only_with_both_restored(self):
         late = staged_recovery(62.0)
-        assert judge_two_regions(with_budgets(rejoin=5), [late], DATABASE).outcome is VIOLATED
-        assert judge_two_regions(PLAN, [late], DATABASE).outcome is INCONCLUSIVE
+        assert (
+            test_quorum_loss_stops_writes_without_data_loss(with_budgets(rejoin=5), [late], DATABASE).outcome
+            is VIOLATED
+        )
+        assert test_quorum_loss_stops_writes_without_data_loss(PLAN, [late], DATABASE).outcome is INCONCLUSIVE
 
     def test_write_without_quorum(self):
         sample = outage(OutageMode.POWER, (A, B), downtime={A: UNTIL_HEALED, B: UNTIL_HEALED})
-        verdict = judge_two_regions(PLAN, [sample], DATABASE)
+        verdict = test_quorum_loss_stops_writes_without_data_loss(PLAN, [sample], DATABASE)
         assert verdict.outcome is VIOLATED
         assert f"writes in {C}" in verdict.observed
 
     def test_service_does_not_resume(self):
         unavailable = outage(OutageMode.POWER, (A, B), downtime=dict.fromkeys(REGIONS, (10.2, 99.0)))
-        assert judge_two_regions(with_budgets(rejoin=5), [unavailable], DATABASE).outcome is VIOLATED
-        assert judge_two_regions(PLAN, [unavailable], DATABASE).outcome is INCONCLUSIVE
+        assert (
+            test_quorum_loss_stops_writes_without_data_loss(with_budgets(rejoin=5), [unavailable], DATABASE).outcome
+            is VIOLATED
+        )
+        assert test_quorum_loss_stops_writes_without_data_loss(PLAN, [unavailable], DATABASE).outcome is INCONCLUSIVE
 
     def test_data_loss(self):
         lost = replace(TWO, finals=tuple(replace(final, output=final.output[:-1]) for final in TWO.finals))
-        assert judge_two_regions(PLAN, [lost], DATABASE).outcome is VIOLATED
+        assert test_quorum_loss_stops_writes_without_data_loss(PLAN, [lost], DATABASE).outcome is VIOLATED
 
     def test_no_write_attempted(self):
         idle = with_operations(TWO, drop_operations(C, EFFECTIVE, HEALED))
-        assert judge_two_regions(PLAN, [idle], DATABASE).outcome is INCONCLUSIVE
+        assert test_quorum_loss_stops_writes_without_data_loss(PLAN, [idle], DATABASE).outcome is INCONCLUSIVE
 
     @pytest.mark.parametrize(
         ("voters", "outcome"),
@@ -436,7 +456,7 @@ class TestTwoRegions:
         placement = (Placement("range 1", "meta", replicas, system=True),) if voters else ()
         database = replace(DATABASE, engine="cockroachdb", placement=placement)
         served = outage(OutageMode.POWER, (A, B), downtime={A: UNTIL_HEALED, B: UNTIL_HEALED})
-        assert judge_two_regions(plan, [served], database).outcome is outcome
+        assert test_quorum_loss_stops_writes_without_data_loss(plan, [served], database).outcome is outcome
 
 
 class TestPodOfEachRegion:
@@ -454,22 +474,30 @@ class TestPodOfEachRegion:
     def test_rejoin_budget_applies_if_the_workload_lost_quorum(self, lost, rto, rejoin, outcome):
         record = replace(EACH, impact=Impact(((lost, ("range 1",)),), 1))
         database = replace(DATABASE, engine="cockroachdb")
-        verdict = judge_pod_loss_per_region(with_budgets(rto=rto, rejoin=rejoin), [record], database)
+        verdict = test_recovery_from_pod_loss_in_every_region(with_budgets(rto=rto, rejoin=rejoin), [record], database)
         assert verdict.outcome is outcome
         assert f"{lost} (range 1)" in verdict.warnings[0]
 
     def test_older_record_is_predicted_from_the_facts(self):
-        assert judge_pod_loss_per_region(with_budgets(rto=5, rejoin=15), [EACH], DATABASE).outcome is MET
+        assert (
+            test_recovery_from_pod_loss_in_every_region(with_budgets(rto=5, rejoin=15), [EACH], DATABASE).outcome is MET
+        )
 
     def test_unknown_placement(self):
-        assert judge_pod_loss_per_region(PLAN, [EACH], replace(DATABASE, placement=())).outcome is INCONCLUSIVE
+        assert (
+            test_recovery_from_pod_loss_in_every_region(PLAN, [EACH], replace(DATABASE, placement=())).outcome
+            is INCONCLUSIVE
+        )
 
     def test_data_loss(self):
         lost = replace(EACH, finals=tuple(replace(final, output=final.output[:-1]) for final in EACH.finals))
-        assert judge_pod_loss_per_region(PLAN, [lost], DATABASE).outcome is VIOLATED
+        assert test_recovery_from_pod_loss_in_every_region(PLAN, [lost], DATABASE).outcome is VIOLATED
 
 
-@pytest.mark.parametrize(("judge", "record"), [(judge_control_plane, CONTROL_PLANE), (judge_routing, ROUTING)])
+@pytest.mark.parametrize(
+    ("judge", "record"),
+    [(test_sessions_survive_control_plane_outage, CONTROL_PLANE), (test_sessions_survive_routing_restart, ROUTING)],
+)
 class TestControlPlanes:
     def test_stall(self, judge, record):
         stalled = with_operations(record, stall(B, 20, 26))
@@ -550,26 +578,45 @@ class TestRestarts:
         ],
     )
     def test_restart_in_healthy_region(self, after):
-        verdict = judge_no_restarts(PLAN, [replace(ISOLATED, after=after)])
+        verdict = test_healthy_regions_do_not_restart(PLAN, [replace(ISOLATED, after=after)])
         assert verdict.outcome is VIOLATED
         assert B in verdict.observed
 
     def test_allows_restart_in_target_region(self):
-        assert judge_no_restarts(PLAN, [replace(ISOLATED, after=(pod(A, uid="2"), pod(B), pod(C)))]).outcome is MET
+        assert (
+            test_healthy_regions_do_not_restart(
+                PLAN, [replace(ISOLATED, after=(pod(A, uid="2"), pod(B), pod(C)))]
+            ).outcome
+            is MET
+        )
 
     @pytest.mark.parametrize("field", ["before", "after"])
     def test_pods_not_listed(self, field):
-        assert judge_no_restarts(PLAN, [replace(ISOLATED, **{field: (pod(A), pod(B))})]).outcome is INCONCLUSIVE
+        assert (
+            test_healthy_regions_do_not_restart(PLAN, [replace(ISOLATED, **{field: (pod(A), pod(B))})]).outcome
+            is INCONCLUSIVE
+        )
 
 
 class TestPrimaryRegion:
     def test_primary_never_targeted(self):
-        assert judge_primary_lost(PLAN, [replace(ISOLATED, primary=B)], DATABASE).outcome is Outcome.NOT_TESTED
-        assert judge_primary_lost(PLAN, [replace(ISOLATED, primary="")], DATABASE).outcome is INCONCLUSIVE
+        assert (
+            test_failover_from_primary_region(PLAN, [replace(ISOLATED, primary=B)], DATABASE).outcome
+            is Outcome.NOT_TESTED
+        )
+        assert (
+            test_failover_from_primary_region(PLAN, [replace(ISOLATED, primary="")], DATABASE).outcome is INCONCLUSIVE
+        )
 
     def test_asynchronous_replication(self):
-        assert judge_primary_lost(PLAN, [ISOLATED], replace(DATABASE, synchronous=False)).outcome is VIOLATED
-        assert judge_primary_lost(PLAN, [ISOLATED], replace(DATABASE, synchronous=None)).outcome is INCONCLUSIVE
+        assert (
+            test_failover_from_primary_region(PLAN, [ISOLATED], replace(DATABASE, synchronous=False)).outcome
+            is VIOLATED
+        )
+        assert (
+            test_failover_from_primary_region(PLAN, [ISOLATED], replace(DATABASE, synchronous=None)).outcome
+            is INCONCLUSIVE
+        )
 
     @pytest.mark.parametrize(
         ("goals", "accepts", "outcome"),
@@ -584,7 +631,7 @@ class TestPrimaryRegion:
     def test_cockroachdb_survival_goal(self, goals, accepts, outcome):
         plan = replace(PLAN, database=replace(PLAN.database, must_survive=("bank",)))
         database = replace(DATABASE, engine="cockroachdb", synchronous=None, goals=goals, accepts_region_goal=accepts)
-        assert judge_primary_lost(plan, [ISOLATED], database).outcome is outcome
+        assert test_failover_from_primary_region(plan, [ISOLATED], database).outcome is outcome
 
 
 @pytest.mark.parametrize(
@@ -599,21 +646,21 @@ class TestPrimaryRegion:
     ],
 )
 def test_pod_termination(end, outcome):
-    assert judge_shutdown(PLAN, [replace(SHUTDOWN, ends=(end,))]).outcome is outcome
+    assert test_graceful_shutdown(PLAN, [replace(SHUTDOWN, ends=(end,))]).outcome is outcome
 
 
 def test_shutdown_ignores_other_modes():
-    assert judge_shutdown(PLAN, IN_TURN).outcome is INCONCLUSIVE
-    assert judge_shutdown(PLAN, [SHUTDOWN, *IN_TURN]).outcome is MET
+    assert test_graceful_shutdown(PLAN, IN_TURN).outcome is INCONCLUSIVE
+    assert test_graceful_shutdown(PLAN, [SHUTDOWN, *IN_TURN]).outcome is MET
 
 
 class TestClientFailover:
     def test_no_failover(self):
         sample = [outage(lost=(region,)) for region in REGIONS]
-        verdict = judge_client_failover(PLAN, sample)
+        verdict = test_clients_fail_over_to_remote_region(PLAN, sample)
         assert verdict.outcome is VIOLATED
         assert len(verdict.findings) == 6
 
     def test_no_operation_attempted(self):
         idle = [with_operations(IN_TURN[0], drop_operations(A, EFFECTIVE, HEALED)), *IN_TURN[1:]]
-        assert judge_client_failover(PLAN, idle).outcome is INCONCLUSIVE
+        assert test_clients_fail_over_to_remote_region(PLAN, idle).outcome is INCONCLUSIVE

@@ -5,18 +5,18 @@ from datetime import timedelta
 
 import pytest
 
-from meshproof.analysis.tls.authentication import (
-    chains_to,
-    judge_console,
-    judge_credentials,
-    judge_demo_users,
-    judge_foreign_node,
-    judge_names_served,
-    judge_plaintext,
-    matches_hostname,
-)
+from meshproof.analysis.certificate_names import matches_hostname
 from meshproof.model.facts import DatabasePort, Gap, LoginKind
 from meshproof.model.verdict import Outcome
+from meshproof.suites.tls.test_authentication import (
+    chains_to,
+    test_console_requires_https,
+    test_login_requires_credentials,
+    test_plaintext_is_rejected,
+    test_published_passwords_are_rejected,
+    test_served_certificates_match_fqdn,
+    test_untrusted_nodes_are_rejected,
+)
 from tests.unit.analysis.tls.tls_world import (
     AT,
     EAST,
@@ -31,13 +31,13 @@ from tests.unit.analysis.tls.tls_world import (
 )
 
 JUDGE_BY_ATTEMPT = {
-    LoginKind.PLAINTEXT: judge_plaintext,
-    LoginKind.WITHOUT_CREDENTIALS: judge_credentials,
-    LoginKind.FOREIGN_CERTIFICATE: judge_credentials,
-    LoginKind.PUBLISHED_PASSWORD: judge_demo_users,
-    LoginKind.FOREIGN_NODE: judge_foreign_node,
+    LoginKind.PLAINTEXT: test_plaintext_is_rejected,
+    LoginKind.WITHOUT_CREDENTIALS: test_login_requires_credentials,
+    LoginKind.FOREIGN_CERTIFICATE: test_login_requires_credentials,
+    LoginKind.PUBLISHED_PASSWORD: test_published_passwords_are_rejected,
+    LoginKind.FOREIGN_NODE: test_untrusted_nodes_are_rejected,
 }
-JUDGES = (*dict.fromkeys(JUDGE_BY_ATTEMPT.values()), judge_console, judge_names_served)
+JUDGES = (*dict.fromkeys(JUDGE_BY_ATTEMPT.values()), test_console_requires_https, test_served_certificates_match_fqdn)
 LOGIN_JUDGES = tuple(dict.fromkeys(JUDGE_BY_ATTEMPT.values()))
 
 
@@ -104,7 +104,7 @@ def test_missing_control_is_inconclusive(judge):
 def test_violation_needs_no_control():
     tls = without(conforming_tls(), "logins", lambda login: login.attempt is LoginKind.AUTHORIZED)
     tls = change(tls, "logins", lambda login: login.attempt is LoginKind.PLAINTEXT, accepted=True)
-    assert outcome(judge_plaintext, tls) is Outcome.VIOLATED
+    assert outcome(test_plaintext_is_rejected, tls) is Outcome.VIOLATED
 
 
 def test_console_with_untrusted_ca():
@@ -112,23 +112,23 @@ def test_console_with_untrusted_ca():
     tls = change(
         conforming_tls(), "presented", lambda s: console(s) and s.region == EAST, chain=(foreign,), verified=False
     )
-    assert outcome(judge_console, tls) is Outcome.VIOLATED
-    assert outcome(judge_names_served, tls) is Outcome.MET
+    assert outcome(test_console_requires_https, tls) is Outcome.VIOLATED
+    assert outcome(test_served_certificates_match_fqdn, tls) is Outcome.MET
 
 
 def test_console_without_tls():
     tls = change(conforming_tls(), "presented", console, chain=(), verified=False, detail="wrong version number")
-    assert outcome(judge_console, tls) is Outcome.VIOLATED
+    assert outcome(test_console_requires_https, tls) is Outcome.VIOLATED
 
 
 def test_console_serves_plain_http():
     tls = change(conforming_tls(), "logins", console, accepted=True, detail="HTTP/1.1 200 OK")
-    assert outcome(judge_console, tls) is Outcome.VIOLATED
+    assert outcome(test_console_requires_https, tls) is Outcome.VIOLATED
 
 
 def test_unreachable_console_is_inconclusive():
     tls = change(conforming_tls(), "presented", console, chain=(), verified=None, detail="TCP refused")
-    assert outcome(judge_console, tls) is Outcome.INCONCLUSIVE
+    assert outcome(test_console_requires_https, tls) is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("port", [DatabasePort.SQL, DatabasePort.CONSOLE])
@@ -136,7 +136,7 @@ def test_reports_hostname_mismatch(port):
     served = replace(NODES[EAST], names=("localhost", f"cockroachdb-0.{EAST}.svc.cluster.local"))
     where = lambda handshake: handshake.region == EAST and handshake.port is port  # noqa: E731
     tls = change(conforming_tls(), "presented", where, chain=(served,), verified=False)
-    verdict = judge_names_served(PLAN, tls)
+    verdict = test_served_certificates_match_fqdn(PLAN, tls)
     assert verdict.outcome is Outcome.VIOLATED
     assert port.value in verdict.findings[0].subject.lower()
 
@@ -145,7 +145,7 @@ def test_reports_unexplained_verification_failure():
     tls = change(
         conforming_tls(), "presented", lambda s: bool(s.verified), verified=False, detail="unsupported purpose"
     )
-    assert outcome(judge_names_served, tls) is Outcome.VIOLATED
+    assert outcome(test_served_certificates_match_fqdn, tls) is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -155,7 +155,7 @@ def test_reports_unexplained_verification_failure():
 def test_other_defects_are_not_hostname_errors(fields):
     served = replace(NODES[EAST], **fields)
     tls = change(conforming_tls(), "presented", lambda s: s.region == EAST, chain=(served,), verified=False)
-    assert outcome(judge_names_served, tls) is Outcome.MET
+    assert outcome(test_served_certificates_match_fqdn, tls) is Outcome.MET
 
 
 @pytest.mark.parametrize(

@@ -5,19 +5,19 @@ from datetime import timedelta
 
 import pytest
 
-from meshproof.analysis.tls.certificates import (
-    judge_ca_bundles,
-    judge_ca_key,
-    judge_key_modes,
-    judge_node_sans,
-    judge_regional_certificates,
-    judge_root_key,
-    judge_secrets,
-    judge_subjects,
-    judge_validity,
-)
 from meshproof.model.facts import Gap, SecretEntry
 from meshproof.model.verdict import Outcome
+from meshproof.suites.tls.test_certificates import (
+    check_subjects,
+    test_all_regions_trust_planned_ca,
+    test_ca_key_is_not_exposed,
+    test_certificate_validity,
+    test_key_file_modes,
+    test_node_and_client_secrets_exist,
+    test_node_certificates_are_regional,
+    test_node_certificates_have_planned_sans,
+    test_root_key_is_not_mounted,
+)
 from tests.unit.analysis.tls.tls_world import (
     AT,
     CLIENT_SECRET,
@@ -36,15 +36,15 @@ from tests.unit.analysis.tls.tls_world import (
 )
 
 JUDGES = (
-    judge_ca_key,
-    judge_key_modes,
-    judge_ca_bundles,
-    judge_regional_certificates,
-    judge_node_sans,
-    judge_root_key,
-    judge_secrets,
-    judge_subjects,
-    judge_validity,
+    test_ca_key_is_not_exposed,
+    test_key_file_modes,
+    test_all_regions_trust_planned_ca,
+    test_node_certificates_are_regional,
+    test_node_certificates_have_planned_sans,
+    test_root_key_is_not_mounted,
+    test_node_and_client_secrets_exist,
+    check_subjects,
+    test_certificate_validity,
 )
 
 
@@ -74,14 +74,14 @@ def test_empty_facts_are_never_met(judge):
     assert verdict_of(judge, empty).outcome is not Outcome.MET
 
 
-@pytest.mark.parametrize("judge", [judge for judge in JUDGES if judge is not judge_key_modes])
+@pytest.mark.parametrize("judge", [judge for judge in JUDGES if judge is not test_key_file_modes])
 def test_forbidden_secrets_are_inconclusive(judge):
     tls = without(conforming_tls(), "secrets", lambda entry: entry.region == EAST)
     gap = Gap(EAST, "Secrets", "403: forbidden", ("secrets",))
     assert verdict_of(judge, replace(tls, gaps=(gap,))).outcome is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("judge", [judge_ca_key, judge_key_modes, judge_root_key])
+@pytest.mark.parametrize("judge", [test_ca_key_is_not_exposed, test_key_file_modes, test_root_key_is_not_mounted])
 def test_missing_files_are_inconclusive(judge):
     tls = without(conforming_tls(), "files", lambda file: file.region == EAST)
     assert verdict_of(judge, tls).outcome is Outcome.INCONCLUSIVE
@@ -91,41 +91,45 @@ def test_missing_files_are_inconclusive(judge):
 def test_reports_different_ca(secret):
     foreign = certificate("ca", owner="another", is_ca=True)
     tls = change(conforming_tls(), "secrets", at(OTHER, "ca.crt", secret), certificates=(foreign,))
-    assert OTHER in violated(judge_ca_bundles, tls)
+    assert OTHER in violated(test_all_regions_trust_planned_ca, tls)
 
 
 def test_allows_planned_ca_rotation():
     both = (*conforming_tls().trusted_cas, certificate("ca", owner="next", is_ca=True))
     tls = change(conforming_tls(), "secrets", lambda entry: entry.entry == "ca.crt", certificates=both)
-    assert verdict_of(judge_ca_bundles, replace(tls, trusted_cas=both)).outcome is Outcome.MET
-    assert verdict_of(judge_ca_bundles, tls).outcome is Outcome.VIOLATED
+    assert verdict_of(test_all_regions_trust_planned_ca, replace(tls, trusted_cas=both)).outcome is Outcome.MET
+    assert verdict_of(test_all_regions_trust_planned_ca, tls).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize("name", NODES[EAST].names)
 def test_a_planned_name_is_missing(name):
     incomplete = replace(NODES[EAST], names=tuple(other for other in NODES[EAST].names if other != name))
-    assert f"{name} missing" in violated(judge_node_sans, serve(conforming_tls(), EAST, incomplete))
+    assert f"{name} missing" in violated(
+        test_node_certificates_have_planned_sans, serve(conforming_tls(), EAST, incomplete)
+    )
 
 
 def test_the_loopback_address_is_missing():
     incomplete = replace(NODES[EAST], addresses=())
-    assert "127.0.0.1 missing" in violated(judge_node_sans, serve(conforming_tls(), EAST, incomplete))
+    assert "127.0.0.1 missing" in violated(
+        test_node_certificates_have_planned_sans, serve(conforming_tls(), EAST, incomplete)
+    )
 
 
 def test_checks_served_certificate():
     old = replace(NODES[EAST], fingerprint="old", names=("localhost",))
     tls = change(conforming_tls(), "presented", lambda handshake: handshake.region == EAST, chain=(old,))
-    assert "served by" in violated(judge_node_sans, tls)
+    assert "served by" in violated(test_node_certificates_have_planned_sans, tls)
 
 
 def test_reports_shared_key():
     shared = replace(NODES[OTHER], key=NODES[EAST].key)
-    assert "shared key" in violated(judge_regional_certificates, serve(conforming_tls(), OTHER, shared))
+    assert "shared key" in violated(test_node_certificates_are_regional, serve(conforming_tls(), OTHER, shared))
 
 
 def test_reports_sans_of_other_region():
     overbroad = replace(NODES[EAST], names=(*NODES[EAST].names, *NODES[OTHER].names))
-    assert f".{OTHER}." in violated(judge_regional_certificates, serve(conforming_tls(), EAST, overbroad))
+    assert f".{OTHER}." in violated(test_node_certificates_are_regional, serve(conforming_tls(), EAST, overbroad))
 
 
 def test_reports_successful_impersonation():
@@ -136,66 +140,66 @@ def test_reports_successful_impersonation():
         lambda handshake: (handshake.region, handshake.source, handshake.name) == (EAST, OTHER, foreign_name),
         verified=True,
     )
-    assert "verified as" in violated(judge_regional_certificates, tls)
+    assert "verified as" in violated(test_node_certificates_are_regional, tls)
 
 
 def test_impersonation_without_handshake_is_inconclusive():
     tls = change(conforming_tls(), "presented", lambda handshake: not handshake.verified, verified=None, chain=())
-    assert verdict_of(judge_regional_certificates, tls).outcome is Outcome.INCONCLUSIVE
+    assert verdict_of(test_node_certificates_are_regional, tls).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("fields", [{"subject": "cockroach"}, {"server": False}, {"client": False}])
 def test_reports_wrong_node_subject_or_usage(fields):
     tls = serve(conforming_tls(), EAST, replace(NODES[EAST], **fields))
-    assert "node.crt" in violated(judge_subjects, tls)
+    assert "node.crt" in violated(check_subjects, tls)
 
 
 @pytest.mark.parametrize("fields", [{"subject": "admin"}, {"client": False}])
 def test_reports_wrong_client_subject_or_usage(fields):
     where = at(EAST, "client.root.crt", CLIENT_SECRET)
     tls = change(conforming_tls(), "secrets", where, certificates=(replace(ROOT, **fields),))
-    assert "client.root.crt" in violated(judge_subjects, tls)
+    assert "client.root.crt" in violated(check_subjects, tls)
 
 
 def test_the_consoles_own_certificate_may_have_any_subject():
     console = replace(NODES[EAST], subject="console", client=False)
     entry = SecretEntry(EAST, EAST, NODE_SECRET, "ui.crt", (console,), "")
     tls = replace(conforming_tls(), secrets=(*conforming_tls().secrets, entry))
-    assert verdict_of(judge_subjects, tls).outcome is Outcome.MET
+    assert verdict_of(check_subjects, tls).outcome is Outcome.MET
 
 
 def test_finds_ca_key_in_any_secret():
     entry = SecretEntry(EAST, EAST, "backup", "notes.txt", (), digest("ca"))
     tls = replace(conforming_tls(), secrets=(*conforming_tls().secrets, entry))
-    assert "backup" in violated(judge_ca_key, tls)
+    assert "backup" in violated(test_ca_key_is_not_exposed, tls)
 
 
 def test_finds_ca_key_in_pod():
     tls = change(
         conforming_tls(), "files", lambda file: (file.region, file.private_key) == (EAST, True), is_ca_key=True
     )
-    assert "node.key" in violated(judge_ca_key, tls)
+    assert "node.key" in violated(test_ca_key_is_not_exposed, tls)
 
 
 def test_region_without_keys_is_inconclusive():
     tls = without(conforming_tls(), "secrets", lambda entry: entry.private_key and entry.region == EAST)
-    assert verdict_of(judge_ca_key, tls).outcome is Outcome.INCONCLUSIVE
+    assert verdict_of(test_ca_key_is_not_exposed, tls).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("secret", [NODE_SECRET, CLIENT_SECRET])
 def test_a_secret_is_missing(secret):
     tls = without(conforming_tls(), "secrets", lambda entry: (entry.region, entry.secret) == (EAST, secret))
-    assert "not found" in violated(judge_secrets, tls)
+    assert "not found" in violated(test_node_and_client_secrets_exist, tls)
 
 
 def test_a_secret_lacks_an_entry():
     tls = without(conforming_tls(), "secrets", at(EAST, "node.key"))
-    assert "node.key missing" in violated(judge_secrets, tls)
+    assert "node.key missing" in violated(test_node_and_client_secrets_exist, tls)
 
 
 def test_reports_mismatched_key():
     tls = change(conforming_tls(), "secrets", at(EAST, "node.key"), private_key=digest("unrelated"))
-    assert "node.key does not match node.crt" in violated(judge_secrets, tls)
+    assert "node.key does not match node.crt" in violated(test_node_and_client_secrets_exist, tls)
 
 
 @pytest.mark.parametrize("mode", [0o440, 0o444, 0o620, 0o640, 0o644])
@@ -203,20 +207,20 @@ def test_reports_permissive_key_mode(mode):
     tls = change(
         conforming_tls(), "files", lambda file: file.region == EAST and file.private_key, mode=mode, owner=1000
     )
-    assert f"{mode:04o}" in violated(judge_key_modes, tls)
+    assert f"{mode:04o}" in violated(test_key_file_modes, tls)
     of_root = change(tls, "files", lambda file: True, owner=0)
-    assert (verdict_of(judge_key_modes, of_root).outcome is Outcome.MET) is (mode in (0o440, 0o640))
+    assert (verdict_of(test_key_file_modes, of_root).outcome is Outcome.MET) is (mode in (0o440, 0o640))
 
 
 def test_certificates_may_be_world_readable():
     tls = change(conforming_tls(), "files", lambda file: not file.private_key, mode=0o644)
-    assert verdict_of(judge_key_modes, tls).outcome is Outcome.MET
+    assert verdict_of(test_key_file_modes, tls).outcome is Outcome.MET
 
 
 def test_finds_root_key_under_any_name():
     mounted = replace(conforming_tls().files[1], path="/cockroach/cockroach-certs/x", key=digest("root"))
     tls = replace(conforming_tls(), files=(*conforming_tls().files, mounted))
-    assert "the root client key" in violated(judge_root_key, tls)
+    assert "the root client key" in violated(test_root_key_is_not_mounted, tls)
 
 
 @pytest.mark.parametrize(
@@ -228,18 +232,18 @@ def test_finds_root_key_under_any_name():
     ],
 )
 def test_a_certificate_is_not_valid_for_long_enough(fields, message):
-    assert message in violated(judge_validity, serve(conforming_tls(), EAST, replace(NODES[EAST], **fields)))
+    assert message in violated(test_certificate_validity, serve(conforming_tls(), EAST, replace(NODES[EAST], **fields)))
 
 
 def test_reports_expiring_ca():
     expiring = replace(conforming_tls().trusted_cas[0], not_after=AT + timedelta(days=3))
-    assert "expires at" in violated(judge_validity, replace(conforming_tls(), trusted_cas=(expiring,)))
+    assert "expires at" in violated(test_certificate_validity, replace(conforming_tls(), trusted_cas=(expiring,)))
 
 
 @pytest.mark.parametrize("name", [f"*.cockroachdb.{OTHER}", f"cockroachdb-public.{OTHER}.svc.cluster.local"])
 def test_any_name_of_another_region_counts(name):
     tls = serve(conforming_tls(), EAST, replace(NODES[EAST], names=(*NODES[EAST].names, name)))
-    assert judge_regional_certificates(PLAN, tls).outcome is Outcome.VIOLATED
+    assert test_node_certificates_are_regional(PLAN, tls).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -248,14 +252,14 @@ def test_any_name_of_another_region_counts(name):
 def test_root_key_without_root_certificate(path, outcome):
     tls = without(conforming_tls(), "secrets", lambda entry: entry.secret == CLIENT_SECRET)
     tls = change(tls, "files", lambda file: file.private_key, path=path, key=ROOT.key)
-    assert judge_root_key(PLAN, tls).outcome is outcome
+    assert test_root_key_is_not_mounted(PLAN, tls).outcome is outcome
 
 
 def test_the_key_must_be_that_of_the_leaf():
     tls = change(
         conforming_tls(), "secrets", lambda entry: entry.entry == "client.root.crt", certificates=(NODES[EAST], ROOT)
     )
-    assert judge_secrets(PLAN, tls).outcome is Outcome.VIOLATED
+    assert test_node_and_client_secrets_exist(PLAN, tls).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -265,11 +269,11 @@ def test_the_key_must_be_that_of_the_leaf():
 def test_routinely_renewed_certificates(lifetime, left, renewed, met):
     leaf = replace(NODES[EAST], not_before=AT + timedelta(left - lifetime), not_after=AT + timedelta(left))
     tls = change(serve(conforming_tls(), EAST, leaf), "secrets", at(EAST, "node.crt"), renewed=renewed)
-    assert judge_validity(PLAN, tls).outcome is (Outcome.MET if met else Outcome.VIOLATED)
+    assert test_certificate_validity(PLAN, tls).outcome is (Outcome.MET if met else Outcome.VIOLATED)
 
 
 @pytest.mark.parametrize(("issuer", "outcome"), [("ca", Outcome.MET), ("other", Outcome.VIOLATED)])
 def test_intermediate_ca_in_bundle(issuer, outcome):
     bundle = (*conforming_tls().trusted_cas, certificate("regional", owner="regional", issuer=issuer, is_ca=True))
     tls = change(conforming_tls(), "secrets", at(EAST, "ca.crt"), certificates=bundle)
-    assert judge_ca_bundles(PLAN, tls).outcome is outcome
+    assert test_all_regions_trust_planned_ca(PLAN, tls).outcome is outcome

@@ -8,8 +8,6 @@ from functools import cache
 from ipaddress import IPv4Network
 from typing import Any
 
-from meshproof.analysis.underlay import vpc
-from meshproof.analysis.underlay.security_groups import rules as rulesets
 from meshproof.lab.network.cloud import gateway_name, peering_name, security_group
 from meshproof.lab.topology import AZURE, LabTopology
 from meshproof.model.facts import (
@@ -30,6 +28,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Outcome, Verdict
+from meshproof.suites.underlay import test_security_groups, test_vpc
 from tests.topologies import aws_calico, azure_cilium
 
 ANY_SOURCE = IPv4Network("0.0.0.0/0")
@@ -67,21 +66,27 @@ class CloudWorld:
 
 
 JUDGES: dict[str, Callable[[CloudWorld], Verdict]] = {
-    "NET-UNDR-001": lambda w: vpc.judge_vpc_count(w.plan, w.networks),
-    "NET-UNDR-002": lambda w: vpc.judge_internet_routes(w.plan, w.networks),
-    "NET-UNDR-003": lambda w: vpc.judge_peerings(w.plan, w.networks),
-    "NET-UNDR-004": lambda w: vpc.judge_routes_to_regions(w.plan, w.networks),
-    "NET-UNDR-005": lambda w: vpc.judge_peering_options(w.plan, w.networks),
-    "NET-UNDR-006": lambda w: rulesets.judge_ping_rules(w.plan, w.networks),
-    "NET-UNDR-009": lambda w: rulesets.judge_bgp_rules(w.plan, w.inventory, w.networks),
-    "NET-UNDR-010": lambda w: rulesets.judge_tunnel_rules(w.plan, w.networks),
-    "NET-UNDR-011": lambda w: rulesets.judge_mesh_control_plane_rules(w.plan, w.inventory, w.networks),
-    "NET-UNDR-013": lambda w: rulesets.judge_custom_rules(w.plan, w.networks),
-    "NET-UNDR-014": lambda w: rulesets.judge_rule_exposure(w.plan, w.inventory, w.networks),
-    "NET-UNDR-015": lambda w: rulesets.judge_admin_sources(w.plan, w.networks),
-    "NET-UNDR-016": lambda w: vpc.judge_source_dest_check(w.plan, w.networks, w.addressing),
-    "NET-UNDR-018": lambda w: rulesets.judge_intra_cluster_rules(w.plan, w.inventory, w.networks),
-    "NET-MTU-002": lambda w: rulesets.judge_pmtud_rules(w.plan, w.networks),
+    "NET-UNDR-001": lambda w: test_vpc.test_each_region_has_one_vpc(w.plan, w.networks),
+    "NET-UNDR-002": lambda w: test_vpc.test_node_subnets_route_to_internet(w.plan, w.networks),
+    "NET-UNDR-003": lambda w: test_vpc.test_vpcs_are_connected(w.plan, w.networks),
+    "NET-UNDR-004": lambda w: test_vpc.test_routes_lead_to_remote_vpcs(w.plan, w.networks),
+    "NET-UNDR-005": lambda w: test_vpc.test_peerings_allow_traffic(w.plan, w.networks),
+    "NET-UNDR-006": lambda w: test_security_groups.test_security_groups_allow_ping(w.plan, w.networks),
+    "NET-UNDR-009": lambda w: test_security_groups.test_security_groups_allow_bgp(w.plan, w.inventory, w.networks),
+    "NET-UNDR-010": lambda w: test_security_groups.test_security_groups_allow_tunnel(w.plan, w.networks),
+    "NET-UNDR-011": lambda w: test_security_groups.test_security_groups_allow_mesh_control_plane(
+        w.plan, w.inventory, w.networks
+    ),
+    "NET-UNDR-013": lambda w: test_security_groups.test_security_groups_are_as_planned(w.plan, w.networks),
+    "NET-UNDR-014": lambda w: test_security_groups.test_security_groups_deny_internet(w.plan, w.inventory, w.networks),
+    "NET-UNDR-015": lambda w: test_security_groups.test_administration_is_limited_to_known_addresses(
+        w.plan, w.networks
+    ),
+    "NET-UNDR-016": lambda w: test_vpc.test_source_dest_check_permits_pod_traffic(w.plan, w.networks, w.addressing),
+    "NET-UNDR-018": lambda w: test_security_groups.test_security_groups_allow_intra_cluster_ports(
+        w.plan, w.inventory, w.networks
+    ),
+    "NET-MTU-002": lambda w: test_security_groups.test_security_groups_allow_pmtu_discovery(w.plan, w.networks),
 }
 CLOUD_SPECIFIC = {"aws": {"NET-UNDR-009", "NET-UNDR-016"}, "azure": {"NET-UNDR-005", "NET-UNDR-013"}}
 """Requirements that apply to only one of the two lab profiles."""

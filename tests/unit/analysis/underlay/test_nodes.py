@@ -6,22 +6,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.underlay.nodes import (
-    PeeringLoss,
-    PeeringPhase,
-    RegionPing,
-    judge_admin_access,
-    judge_allocatable_resources,
-    judge_clocks,
-    judge_cluster_ports,
-    judge_kernel_settings,
-    judge_mesh_ports,
-    judge_node_pings,
-    judge_peering_lost,
-    judge_port_exposure,
-    judge_private_paths,
-    judge_reflector_ports,
-)
+from meshproof.analysis.underlay.nodes import PeeringLoss, PeeringPhase, RegionPing
 from meshproof.analysis.underlay.ports import CONTROL_PLANE, TYPHA_LABEL, plan_port_probes
 from meshproof.model.facts import (
     ClockOffset,
@@ -42,6 +27,19 @@ from meshproof.model.facts import (
 from meshproof.model.fleet import VantageKind
 from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
+from meshproof.suites.underlay.test_nodes import (
+    test_administrator_reaches_ssh_and_api,
+    test_bgp_port_is_unfiltered,
+    test_clock_offsets_are_within_budget,
+    test_internal_ports_are_closed_to_internet,
+    test_intra_cluster_ports_are_unfiltered,
+    test_ip_forwarding_is_persistent,
+    test_mesh_control_plane_port_is_unfiltered,
+    test_nodes_have_capacity_for_database,
+    test_nodes_ping_across_regions,
+    test_paths_between_regions_are_private,
+)
+from meshproof.suites.underlay.test_peering import check_peering_lost
 from tests.unit.analysis.world import healthy_world, remove_item, where
 
 OPEN, REFUSED, DROPPED = ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.DROPPED
@@ -149,18 +147,18 @@ def healthy_case(cni=Cni.CALICO_BGP):
 
 
 JUDGES = {
-    6: lambda s: judge_node_pings(s.world.plan, s.world.inventory, s.world.reachability),
-    7: lambda s: judge_private_paths(s.world.plan, s.underlay),
-    9: lambda s: judge_reflector_ports(
+    6: lambda s: test_nodes_ping_across_regions(s.world.plan, s.world.inventory, s.world.reachability),
+    7: lambda s: test_paths_between_regions_are_private(s.world.plan, s.underlay),
+    9: lambda s: test_bgp_port_is_unfiltered(
         s.world.plan, s.world.inventory, s.world.configuration, s.world.routing, s.underlay
     ),
-    11: lambda s: judge_mesh_ports(s.world.plan, s.world.inventory, s.underlay),
-    12: lambda s: judge_admin_access(s.world.plan, s.underlay),
-    14: lambda s: judge_port_exposure(s.underlay, s.networks),
-    17: lambda s: judge_kernel_settings(s.world.plan, s.world.inventory, s.underlay),
-    18: lambda s: judge_cluster_ports(s.world.plan, s.world.inventory, s.underlay),
-    19: lambda s: judge_allocatable_resources(s.world.plan, s.world.inventory),
-    20: lambda s: judge_clocks(s.world.plan, s.world.inventory, s.underlay),
+    11: lambda s: test_mesh_control_plane_port_is_unfiltered(s.world.plan, s.world.inventory, s.underlay),
+    12: lambda s: test_administrator_reaches_ssh_and_api(s.world.plan, s.underlay),
+    14: lambda s: test_internal_ports_are_closed_to_internet(s.underlay, s.networks),
+    17: lambda s: test_ip_forwarding_is_persistent(s.world.plan, s.world.inventory, s.underlay),
+    18: lambda s: test_intra_cluster_ports_are_unfiltered(s.world.plan, s.world.inventory, s.underlay),
+    19: lambda s: test_nodes_have_capacity_for_database(s.world.plan, s.world.inventory),
+    20: lambda s: test_clock_offsets_are_within_budget(s.world.plan, s.world.inventory, s.underlay),
 }
 
 
@@ -585,7 +583,7 @@ def loss(**changes):
                     phase, a.name, b.name, changes.get(f"{phase.name} {a.name} {b.name}", DROPPED if cut else OPEN)
                 )
             )
-    return judge_peering_lost(plan, PeeringLoss(EAST, OHIO, tuple(pings)))
+    return check_peering_lost(plan, PeeringLoss(EAST, OHIO, tuple(pings)))
 
 
 @pytest.mark.parametrize(
@@ -607,4 +605,7 @@ def test_every_port_of_a_node_needs_its_own_probe():
     case = healthy_case()
     for attempt in (probe for probe in case.underlay.port_probes if probe.role is PortRole.KUBELET):
         underlay = case.edit("port_probes", remove_item, attempt.__eq__).underlay
-        assert judge_cluster_ports(case.world.plan, case.world.inventory, underlay).outcome is Outcome.INCONCLUSIVE
+        assert (
+            test_intra_cluster_ports_are_unfiltered(case.world.plan, case.world.inventory, underlay).outcome
+            is Outcome.INCONCLUSIVE
+        )

@@ -8,14 +8,7 @@ from functools import partial
 import pytest
 
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
-from meshproof.analysis.policy.judges.allowed import judge_clients, judge_database_ports
-from meshproof.analysis.policy.judges.denied import (
-    judge_undeclared_egress,
-    judge_undeclared_ingress,
-    judge_undeclared_ports,
-)
-from meshproof.analysis.reachability.dual_stack import judge_each_family
-from meshproof.analysis.reachability.matrix import judge_between_clusters, judge_source_preserved
+from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.model.facts import Inventory, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
@@ -26,6 +19,16 @@ from meshproof.probes.observers.reachability.matrix import observe_reachability
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.storage.serialization import from_json, to_json
+from meshproof.suites.policy.test_allowed import (
+    test_database_pods_reach_each_other_on_the_sql_port,
+    test_declared_clients_reach_sql,
+)
+from meshproof.suites.policy.test_denied import (
+    check_undeclared_ports,
+    test_undeclared_egress_is_denied,
+    test_undeclared_ingress_is_denied,
+)
+from meshproof.suites.reachability.test_matrix import check_between_clusters, check_each_family
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.judges.test_ipv6 import PLAN, POLICIES, ipv6_of
 
@@ -86,9 +89,9 @@ def reachability(mesh, pods=CLIENTS):
     ready = (deploy._start_listeners(mesh.cluster(pod.region), pod, ttl=timedelta(minutes=5)).pod for pod in pods)
     matrix = observe_reachability(mesh, ProbeSet("run", world.PROBES, "", tuple(ready)))
     matrix = from_json(ReachabilityMatrix, to_json(matrix))
-    judges = {each.value: partial(judge_between_clusters, PLAN, protocol=each) for each in ProbeProtocol}
-    judges["snat"] = partial(judge_source_preserved, Inventory((), (), ()))
-    return {name: judge_each_family(PLAN, matrix, judge) for name, judge in judges.items()}
+    judges = {each.value: partial(check_between_clusters, PLAN, protocol=each) for each in ProbeProtocol}
+    judges["snat"] = partial(check_source_preserved, Inventory((), (), ()))
+    return {name: check_each_family(PLAN, matrix, judge) for name, judge in judges.items()}
 
 
 def test_both_families_are_reachable(mesh):
@@ -146,8 +149,8 @@ def enforcement(mesh, router, *extra_rules):
 def test_policy_is_enforced_over_ipv6(mesh, router):
     mesh.port_scan_width = "sample"
     facts = enforcement(mesh, router)
-    denials = (judge_undeclared_ports, judge_undeclared_ingress, judge_undeclared_egress)
-    for judge in (judge_database_ports, judge_clients, *denials):
+    denials = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
+    for judge in (test_database_pods_reach_each_other_on_the_sql_port, test_declared_clients_reach_sql, *denials):
         verdict = judge(PLAN, POLICIES, facts)
         assert verdict.outcome is Outcome.MET, verdict.observed
     assert {each.protocol for each in facts.sweeps if facts.participants[each.target].family == 6} == {"TCP", "UDP"}
@@ -155,6 +158,6 @@ def test_policy_is_enforced_over_ipv6(mesh, router):
 
 
 def test_detects_port_that_is_open_over_ipv6_only(mesh, router):
-    verdict = judge_undeclared_ingress(PLAN, POLICIES, enforcement(mesh, router, "tcp dport 26257 accept"))
+    verdict = test_undeclared_ingress_is_denied(PLAN, POLICIES, enforcement(mesh, router, "tcp dport 26257 accept"))
     assert verdict.outcome is Outcome.VIOLATED
     assert all(each.subject.endswith("(IPv6) (denied by the policy objects)") for each in verdict.findings)

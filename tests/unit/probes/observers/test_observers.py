@@ -8,12 +8,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.gathering.cache import FactCache, FactFamily
 from meshproof.kube.errors import ApiError, ExecFailed, PodGone
 from meshproof.model.facts import Gap, NodePair, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
 from meshproof.model.plan import Cni, EgressTarget
-from meshproof.probes.observers import BY_CNI, COMMON, observe
-from meshproof.probes.observers import EMPTY as EMPTY_FACTS
 from meshproof.probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
 from meshproof.probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
 from meshproof.probes.observers.calico.forwarding import observe_forwarding, read_sets
@@ -21,6 +18,7 @@ from meshproof.probes.observers.calico.routing import observe_routing, unsynchro
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.inventory import observe_inventory, read_pod, read_service
 from meshproof.probes.observers.mtu.path_mtu import observe_mtu, read_path
+from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.reachability.idle import observe_idle
 from meshproof.probes.observers.reachability.loss import observe_loss
 from meshproof.probes.observers.reachability.matrix import observe_reachability
@@ -37,12 +35,6 @@ EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 
 def named(name, spec=None, **metadata):
     return {"metadata": {"name": name, **metadata}, "spec": spec or {}}
-
-
-@pytest.mark.parametrize("cni", Cni)
-def test_every_cni_provides_all_fact_families(cni):
-    families = {name for name, kind in vars(FactCache).items() if isinstance(kind, FactFamily)} - {"networks"}
-    assert families == {*COMMON, *BY_CNI[cni], *EMPTY_FACTS}
 
 
 def test_unsupported_family_is_empty(make_mesh, make_cluster):

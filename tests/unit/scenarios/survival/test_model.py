@@ -9,15 +9,7 @@ from itertools import permutations
 
 import pytest
 
-from meshproof.analysis.survival.control_plane import judge_no_restarts
-from meshproof.analysis.survival.failover import (
-    judge_client_failover,
-    judge_isolation,
-    judge_pods_lost,
-    judge_primary_lost,
-)
-from meshproof.analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
-from meshproof.analysis.survival.recovery import judge_durability, judge_rejoin
+from meshproof.analysis.survival.recovery import check_durability
 from meshproof.model.facts import Milestone
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.fleet import OutageMode
@@ -26,6 +18,19 @@ from meshproof.model.verdict import Outcome
 from meshproof.scenarios.survival.experiments import Experiment, TargetRegions, plan_experiments
 from meshproof.scenarios.survival.runner import PreconditionError, QuorumLossError
 from meshproof.scenarios.survival.workload import WorkloadRate
+from meshproof.suites.survival.test_control_plane import test_healthy_regions_do_not_restart
+from meshproof.suites.survival.test_failover import (
+    test_clients_fail_over_to_remote_region,
+    test_failover_after_partition,
+    test_failover_after_pod_loss,
+    test_failover_from_primary_region,
+)
+from meshproof.suites.survival.test_quorum import (
+    test_isolated_region_accepts_no_writes,
+    test_quorum_loss_stops_writes_without_data_loss,
+    test_recovery_from_pod_loss_in_every_region,
+)
+from meshproof.suites.survival.test_recovery import test_regions_rejoin_automatically
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, Model, modelled, record, run_series
 from tests.unit.scenarios.survival.virtual_time import Clock
 
@@ -51,9 +56,19 @@ def duration(outage):
 def test_healthy_model_passes(tmp_path, rto, rate):
     plan = replace(PLAN, budgets=Budgets(rto=timedelta(seconds=rto)), outage_hold=None if rto == 30 else timedelta(0))
     outages = record(tmp_path, (PODS_EAST, ISOLATION, POWER, TWO), plan=plan, accepted=["all"], **rate)
-    judges = (judge_pods_lost, judge_isolation, judge_no_split_brain, judge_rejoin, judge_durability, judge_no_restarts)
-    verdicts = [judge(plan, outages) for judge in (*judges, judge_client_failover)]
-    verdicts += [judge(plan, outages, FACTS) for judge in (judge_primary_lost, judge_two_regions)]
+    judges = (
+        test_failover_after_pod_loss,
+        test_failover_after_partition,
+        test_isolated_region_accepts_no_writes,
+        test_regions_rejoin_automatically,
+        check_durability,
+        test_healthy_regions_do_not_restart,
+    )
+    verdicts = [judge(plan, outages) for judge in (*judges, test_clients_fail_over_to_remote_region)]
+    verdicts += [
+        judge(plan, outages, FACTS)
+        for judge in (test_failover_from_primary_region, test_quorum_loss_stops_writes_without_data_loss)
+    ]
     assert [verdict.observed for verdict in verdicts if verdict.outcome is not MET] == []
     assert all("measured on a temporary database" in verdict.observed for verdict in verdicts)
 
@@ -68,11 +83,11 @@ def test_is_deterministic(tmp_path):
 @pytest.mark.parametrize(
     ("defect", "judge", "text"),
     [
-        ("split brain", judge_no_split_brain, "acknowledged"),
-        ("stall after 6 s", judge_pods_lost, "until the fault was healed"),
-        ("meshproof.counter fails", judge_pods_lost, "of counter in"),
-        ("lost write", judge_durability, "lost"),
-        ("stale read", judge_durability, "register"),
+        ("split brain", test_isolated_region_accepts_no_writes, "acknowledged"),
+        ("stall after 6 s", test_failover_after_pod_loss, "until the fault was healed"),
+        ("meshproof.counter fails", test_failover_after_pod_loss, "of counter in"),
+        ("lost write", check_durability, "lost"),
+        ("stale read", check_durability, "register"),
     ],
 )
 def test_planted_fault_is_caught_in_every_order(tmp_path, order, defect, judge, text):
@@ -91,12 +106,12 @@ def test_planted_fault_is_caught_in_every_order(tmp_path, order, defect, judge, 
     ],
 )
 def test_loss_of_a_region_without_leases(tmp_path, defect, text):
-    verdict = judge_pods_lost(DEFAULTS, record(tmp_path, [PODS_WEST], defect, plan=DEFAULTS))
+    verdict = test_failover_after_pod_loss(DEFAULTS, record(tmp_path, [PODS_WEST], defect, plan=DEFAULTS))
     assert (verdict.outcome, text in verdict.observed) == (VIOLATED, True), verdict.observed
 
 
 def test_a_blocked_table_does_not_accuse_the_others(tmp_path):
-    verdict = judge_pods_lost(PLAN, record(tmp_path, [PODS_WEST], "meshproof.bank blocks"))
+    verdict = test_failover_after_pod_loss(PLAN, record(tmp_path, [PODS_WEST], "meshproof.bank blocks"))
     assert {finding.subject.split()[3] for finding in verdict.findings} == {"bank"}
 
 
@@ -110,7 +125,7 @@ def test_holds_for_a_minute_unless_the_budget_is_exceeded(tmp_path):
 
 @pytest.mark.parametrize("defect", ["throttled", "no metrics"])
 def test_unknown_is_neither_met_nor_violated(tmp_path, defect):
-    verdict = judge_pods_lost(PLAN, record(tmp_path, [PODS_WEST], defect))
+    verdict = test_failover_after_pod_loss(PLAN, record(tmp_path, [PODS_WEST], defect))
     assert verdict.outcome is INCONCLUSIVE
     assert ("throttled" if defect == "throttled" else "not read in") in verdict.observed
 
@@ -123,15 +138,20 @@ def test_clients_return_to_their_own_region(tmp_path):
 
 def test_only_statements_at_isolated_nodes_are_attempts(tmp_path):
     (outage,) = record(tmp_path, [ISOLATION])
-    assert judge_no_split_brain(PLAN, [outage]).outcome is MET
+    assert test_isolated_region_accepts_no_writes(PLAN, [outage]).outcome is MET
     for elsewhere in ("", CENTRE):
         operations = tuple(replace(op, node_region=elsewhere) for op in outage.operations)
-        assert judge_no_split_brain(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
-        assert judge_rejoin(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
+        assert (
+            test_isolated_region_accepts_no_writes(PLAN, [replace(outage, operations=operations)]).outcome
+            is INCONCLUSIVE
+        )
+        assert test_regions_rejoin_automatically(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
 
 
 def test_node_that_stays_ready(tmp_path):
-    assert judge_no_split_brain(PLAN, record(tmp_path, [ISOLATION], "stays ready")).outcome is VIOLATED
+    assert (
+        test_isolated_region_accepts_no_writes(PLAN, record(tmp_path, [ISOLATION], "stays ready")).outcome is VIOLATED
+    )
 
 
 @pytest.mark.parametrize(
@@ -163,7 +183,9 @@ def test_predicts_again_before_each_outage(tmp_path):
 
 def test_accepted_loss_is_a_remark(tmp_path):
     plan = with_canary()
-    verdict = judge_pods_lost(plan, record(tmp_path, [PODS_EAST], plan=plan, voters=ZONE_GOAL, accepted=["shop"]))
+    verdict = test_failover_after_pod_loss(
+        plan, record(tmp_path, [PODS_EAST], plan=plan, voters=ZONE_GOAL, accepted=["shop"])
+    )
     assert verdict.outcome is MET
     assert "quorum is lost by shop (range 2)" in verdict.warnings[-1]
 
@@ -180,7 +202,7 @@ def test_pod_loss_is_judged_by_the_workloads_own_ranges(tmp_path, voters, outcom
             lose(*fault),
         )
         outages = run_series(context, POD_EACH)
-    assert judge_pod_loss_per_region(plan, outages, FACTS).outcome is outcome
+    assert test_recovery_from_pod_loss_in_every_region(plan, outages, FACTS).outcome is outcome
 
 
 @pytest.mark.parametrize(
@@ -193,7 +215,7 @@ def test_pod_loss_is_judged_by_the_workloads_own_ranges(tmp_path, voters, outcom
 )
 def test_canaries(tmp_path, plan, defects, outcome, text):
     (outage,) = record(tmp_path, [PODS_EAST], *defects, plan=plan)
-    verdict = judge_pods_lost(plan, [outage])
+    verdict = test_failover_after_pod_loss(plan, [outage])
     assert verdict.outcome is outcome
     assert text in verdict.observed.replace("orders 7.", "orders 6.")
     assert "measured on a temporary database and canary orders" in verdict.observed
@@ -209,28 +231,33 @@ def test_no_outage_is_injected_for_a_canary_that_cannot_run(tmp_path):
 @pytest.mark.parametrize(("defects", "durability"), [((), MET), (("lost write",), VIOLATED)])
 def test_data_loss_is_judged_after_a_missed_rejoin_budget(tmp_path, defects, durability):
     outages = record(tmp_path, (POWER, PODS_EAST), "slow recovery", "late probe", *defects)
-    assert judge_rejoin(PLAN, outages).outcome is VIOLATED
-    assert judge_durability(PLAN, outages).outcome is durability
+    assert test_regions_rejoin_automatically(PLAN, outages).outcome is VIOLATED
+    assert check_durability(PLAN, outages).outcome is durability
     assert all(final.result is OperationResult.OK for outage in outages for final in outage.finals)
 
 
 def test_data_loss_is_judged_without_the_api_server(tmp_path):
     outages = record(tmp_path, [POWER], "API stays down")
-    assert (judge_durability(PLAN, outages).outcome, judge_no_restarts(PLAN, outages).outcome) == (MET, INCONCLUSIVE)
+    assert (check_durability(PLAN, outages).outcome, test_healthy_regions_do_not_restart(PLAN, outages).outcome) == (
+        MET,
+        INCONCLUSIVE,
+    )
 
 
 def test_ranges_are_counted_until_the_end_of_the_outage(tmp_path):
-    verdict = judge_pods_lost(DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", "replicas moved", plan=DEFAULTS))
+    verdict = test_failover_after_pod_loss(
+        DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", "replicas moved", plan=DEFAULTS)
+    )
     assert (verdict.outcome, "not read in" in verdict.observed) == (INCONCLUSIVE, True), verdict.observed
 
 
 def test_early_counts_of_zero_prove_nothing(tmp_path):
-    verdict = judge_pods_lost(DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", plan=DEFAULTS))
+    verdict = test_failover_after_pod_loss(DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", plan=DEFAULTS))
     assert verdict.outcome is INCONCLUSIVE
 
 
 def test_isolated_node_that_serves_stale_reads(tmp_path):
-    verdict = judge_durability(DEFAULTS, record(tmp_path, [ISOLATION], "minority reads", plan=DEFAULTS))
+    verdict = check_durability(DEFAULTS, record(tmp_path, [ISOLATION], "minority reads", plan=DEFAULTS))
     assert (verdict.outcome, "register" in verdict.observed) == (VIOLATED, True), verdict.observed
 
 
@@ -239,14 +266,19 @@ def test_a_refusal_does_not_hide_a_split_brain(tmp_path):
         (outage,) = record(tmp_path, [ISOLATION], *defects)
         refused = replace(outage.operations[-1], result=OperationResult.FAILED, code="53300", message="too many")
         assert (
-            judge_no_split_brain(PLAN, [replace(outage, operations=(*outage.operations, refused))]).outcome is outcome
+            test_isolated_region_accepts_no_writes(
+                PLAN, [replace(outage, operations=(*outage.operations, refused))]
+            ).outcome
+            is outcome
         )
 
 
 def test_a_write_acknowledged_by_the_majority_is_no_split_brain(tmp_path):
     (outage,) = record(tmp_path, [ISOLATION], "split brain")
     operations = tuple(replace(op, node_region=CENTRE) for op in outage.operations)
-    assert judge_no_split_brain(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
+    assert (
+        test_isolated_region_accepts_no_writes(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
+    )
 
 
 def with_refusal(outage, at):
@@ -262,13 +294,13 @@ def with_refusal(outage, at):
 @pytest.mark.parametrize(
     ("experiment", "defect", "judge"),
     [
-        (PODS_WEST, "stall after 6 s", judge_pods_lost),
-        (PODS_WEST, "meshproof.bank blocks", judge_pods_lost),
-        (PODS_WEST, "shop.orders blocks", judge_pods_lost),
-        (PODS_WEST, "replicas moved", judge_pods_lost),
-        (ISOLATION, "stall after 6 s", judge_isolation),
-        (TWO, "lost write", partial(judge_two_regions, database=FACTS)),
-        (POD_EACH, "lost write", partial(judge_pod_loss_per_region, database=FACTS)),
+        (PODS_WEST, "stall after 6 s", test_failover_after_pod_loss),
+        (PODS_WEST, "meshproof.bank blocks", test_failover_after_pod_loss),
+        (PODS_WEST, "shop.orders blocks", test_failover_after_pod_loss),
+        (PODS_WEST, "replicas moved", test_failover_after_pod_loss),
+        (ISOLATION, "stall after 6 s", test_failover_after_partition),
+        (TWO, "lost write", partial(test_quorum_loss_stops_writes_without_data_loss, database=FACTS)),
+        (POD_EACH, "lost write", partial(test_recovery_from_pod_loss_in_every_region, database=FACTS)),
     ],
 )
 def test_one_refusal_hides_no_violation(tmp_path, experiment, defect, judge):
@@ -282,11 +314,11 @@ def test_one_refusal_hides_no_violation(tmp_path, experiment, defect, judge):
 @pytest.mark.parametrize(
     ("experiment", "defect", "judge"),
     [
-        (PODS_WEST, "throttled", judge_client_failover),
-        (PODS_WEST, "meshproof.bank throttled", judge_pods_lost),
-        (PODS_WEST, "throttled later", judge_rejoin),
-        (TWO, "throttled later", partial(judge_two_regions, database=FACTS)),
-        (POD_EACH, "throttled later", partial(judge_pod_loss_per_region, database=FACTS)),
+        (PODS_WEST, "throttled", test_clients_fail_over_to_remote_region),
+        (PODS_WEST, "meshproof.bank throttled", test_failover_after_pod_loss),
+        (PODS_WEST, "throttled later", test_regions_rejoin_automatically),
+        (TWO, "throttled later", partial(test_quorum_loss_stops_writes_without_data_loss, database=FACTS)),
+        (POD_EACH, "throttled later", partial(test_recovery_from_pod_loss_in_every_region, database=FACTS)),
     ],
 )
 def test_lasting_refusals_violate_nothing(tmp_path, experiment, defect, judge):

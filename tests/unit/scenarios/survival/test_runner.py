@@ -9,8 +9,7 @@ from itertools import count
 
 import pytest
 
-from meshproof.analysis.survival.quorum import judge_two_regions
-from meshproof.analysis.survival.recovery import judge_durability
+from meshproof.analysis.survival.recovery import check_durability
 from meshproof.model.facts import COCKROACHDB, Database, Milestone, Outage, ReadinessSample
 from meshproof.model.facts.operation import READS, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
@@ -21,6 +20,7 @@ from meshproof.scenarios.survival.monitor import MonitorSamples
 from meshproof.scenarios.survival.runner import PreconditionError, all_unready, reverted_outage_gaps
 from meshproof.scenarios.survival.workload import OperationGenerator, WorkloadKeys
 from meshproof.storage.serialization import from_json, to_json
+from meshproof.suites.survival.test_quorum import test_quorum_loss_stops_writes_without_data_loss
 from tests.unit.scenarios.survival.history_file import read_history
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST, modelled, record, run_series
 
@@ -101,7 +101,7 @@ def test_quorum_loss_lasts_until_writes_stop(run_cached):
 @pytest.mark.parametrize("two", [TWO, replace(TWO, name="pods-two-regions", mode=OutageMode.PODS)])
 def test_restores_one_region_first(run_cached, two):
     outage = run_cached(two)
-    assert judge_two_regions(PLAN, [outage], Database(COCKROACHDB)).outcome is Outcome.MET
+    assert test_quorum_loss_stops_writes_without_data_loss(PLAN, [outage], Database(COCKROACHDB)).outcome is Outcome.MET
     assert [event.milestone for event in outage.events] == list(Milestone)
     for region in (EAST, CENTRE):
         assert successes(
@@ -208,7 +208,7 @@ def test_rereads_earlier_ledgers(tmp_path, defects, outcome):
     records = record(tmp_path, (PODS, Experiment("pods-centre", OutageMode.PODS, region=CENTRE)), *defects)
     assert {read.key for read in records[1].rereads} == {WorkloadKeys.of(PODS.name).ledger}
     assert {read.region for read in records[1].rereads} == set(REGIONS)
-    assert judge_durability(PLAN, records).outcome is outcome
+    assert check_durability(PLAN, records).outcome is outcome
 
 
 def test_does_not_wait_twice_for_recovery(tmp_path):

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.policy.judges.database_health import judge_formation, judge_readiness
 from meshproof.model.facts import Gap
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Outcome
+from meshproof.suites.policy.test_database_health import test_readiness_probes_pass, test_the_database_stays_formed
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, workloads
 from tests.unit.analysis.policy.judges.policy_world import EAST, PLAN, REGIONS, enforcement
 
@@ -16,11 +16,11 @@ WORKLOADS = workloads(PLAN)
 
 
 def readiness(pods=WORKLOADS, nodes=NODES, enforced=None):
-    return judge_readiness(PLAN, enforced or enforcement(), pods, nodes)
+    return test_readiness_probes_pass(PLAN, enforced or enforcement(), pods, nodes)
 
 
 def formation(nodes=NODES, enforced=None):
-    return judge_formation(PLAN, enforced or enforcement(), nodes)
+    return test_the_database_stays_formed(PLAN, enforced or enforcement(), nodes)
 
 
 def unenforced():

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.policy.judges.allowed import judge_database_ports
-from meshproof.analysis.policy.judges.rules import judge_matching
 from meshproof.model.facts import PolicyObject
 from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
+from meshproof.suites.policy.test_allowed import test_database_pods_reach_each_other_on_the_sql_port
+from meshproof.suites.policy.test_rules import test_every_selector_matches_something
 from tests.unit.analysis.policy.judges import policy_world as world
 
 TESTS = world.PARTICIPANTS[world.role(world.EAST)].namespace
@@ -44,7 +44,7 @@ def facts(copied_to=TESTS, app="cockroachdb"):
     [({}, Outcome.MET), ({"app": "typo"}, Outcome.VIOLATED), ({"copied_to": "default"}, Outcome.VIOLATED)],
 )
 def test_only_test_namespace_copy_may_select_nothing(copy, outcome):
-    assert judge_matching(PLAN, facts(**copy)).outcome is outcome
+    assert test_every_selector_matches_something(PLAN, facts(**copy)).outcome is outcome
 
 
 def test_unlisted_test_pods_are_inconclusive():
@@ -53,5 +53,7 @@ def test_unlisted_test_pods_are_inconclusive():
 
     dropped = world.change(world.enforcement(), "trials", crosses, outcome=world.ProbeOutcome.DROPPED, received=False)
 
-    assert judge_database_ports(PLAN, facts(), world.enforcement()).outcome is Outcome.MET
-    assert judge_database_ports(PLAN, facts(), dropped).outcome is Outcome.INCONCLUSIVE
+    assert (
+        test_database_pods_reach_each_other_on_the_sql_port(PLAN, facts(), world.enforcement()).outcome is Outcome.MET
+    )
+    assert test_database_pods_reach_each_other_on_the_sql_port(PLAN, facts(), dropped).outcome is Outcome.INCONCLUSIVE

@@ -6,26 +6,29 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.analysis.policy.judges.admission import judge_admission
-from meshproof.analysis.policy.judges.allowed import (
-    judge_clients,
-    judge_console_port,
-    judge_database_ports,
-    judge_dns,
-    judge_intra_region,
-)
-from meshproof.analysis.policy.judges.denied import (
-    judge_undeclared_egress,
-    judge_undeclared_ingress,
-    judge_undeclared_ports,
-)
 from meshproof.analysis.policy.judges.intent import is_intended
 from meshproof.analysis.policy.judges.observed import ObservedFlow
-from meshproof.analysis.policy.judges.propagation import judge_baseline, judge_new_connections
 from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
 from meshproof.model.plan import CLIENT, AllowedFlow, Cni, ExternalFlow
 from meshproof.model.verdict import Outcome
+from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
+from meshproof.suites.policy.test_allowed import (
+    test_database_pods_reach_dns,
+    test_database_pods_reach_each_other_on_the_console_port,
+    test_database_pods_reach_each_other_on_the_sql_port,
+    test_database_traffic_inside_a_region_is_allowed,
+    test_declared_clients_reach_sql,
+)
+from meshproof.suites.policy.test_denied import (
+    check_undeclared_ports,
+    test_undeclared_egress_is_denied,
+    test_undeclared_ingress_is_denied,
+)
+from meshproof.suites.policy.test_propagation import (
+    test_pods_without_a_role_connect,
+    test_policy_applies_to_changed_pods,
+)
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,
@@ -55,35 +58,48 @@ from tests.unit.analysis.policy.judges.policy_world import (
     without,
 )
 
-ALLOW_JUDGES = (judge_database_ports, judge_console_port, judge_intra_region, judge_dns, judge_clients, judge_baseline)
-DENY_JUDGES = (judge_undeclared_ports, judge_undeclared_ingress, judge_undeclared_egress)
-JUDGES = (*ALLOW_JUDGES, *DENY_JUDGES, judge_new_connections)
+ALLOW_JUDGES = (
+    test_database_pods_reach_each_other_on_the_sql_port,
+    test_database_pods_reach_each_other_on_the_console_port,
+    test_database_traffic_inside_a_region_is_allowed,
+    test_database_pods_reach_dns,
+    test_declared_clients_reach_sql,
+    test_pods_without_a_role_connect,
+)
+DENY_JUDGES = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
+JUDGES = (*ALLOW_JUDGES, *DENY_JUDGES, test_policy_applies_to_changed_pods)
 
 UNDECLARED = {
-    "another port": (judge_undeclared_ports, (role(EAST), role(WEST), OTHER_PORT)),
-    "UDP on a listed number": (judge_undeclared_ports, (role(EAST), role(WEST), SQL, "UDP")),
-    "no-role pod of another region": (judge_undeclared_ingress, (no_role(EAST), role(WEST), SQL)),
-    "no-role pod to workload pod": (judge_undeclared_ingress, (no_role(EAST), member(WEST), CONSOLE)),
-    "a node": (judge_undeclared_ingress, (find(EAST, PeerKind.NODE), role(WEST), SQL, None, ProbeMode.NODE)),
+    "another port": (check_undeclared_ports, (role(EAST), role(WEST), OTHER_PORT)),
+    "UDP on a listed number": (check_undeclared_ports, (role(EAST), role(WEST), SQL, "UDP")),
+    "no-role pod of another region": (test_undeclared_ingress_is_denied, (no_role(EAST), role(WEST), SQL)),
+    "no-role pod to workload pod": (test_undeclared_ingress_is_denied, (no_role(EAST), member(WEST), CONSOLE)),
+    "a node": (test_undeclared_ingress_is_denied, (find(EAST, PeerKind.NODE), role(WEST), SQL, None, ProbeMode.NODE)),
     "spoofed source": (
-        judge_undeclared_ingress,
+        test_undeclared_ingress_is_denied,
         (no_role(EAST), role(EAST, CLIENT), PROBE_PORT, None, ProbeMode.SPOOFED),
     ),
-    "fragments": (judge_undeclared_ingress, (no_role(EAST), role(EAST), SQL, None, ProbeMode.FRAGMENTED)),
-    "egress to no-role pod": (judge_undeclared_egress, (role(EAST), no_role(WEST), OTHER_PORT)),
-    "egress to external host": (judge_undeclared_egress, (role(EAST), find("", PeerKind.OUTSIDE))),
-    "recreated pod": (judge_new_connections, (no_role(EAST), role(EAST), SQL, None, ProbeMode.AFTER_RESTART)),
+    "fragments": (test_undeclared_ingress_is_denied, (no_role(EAST), role(EAST), SQL, None, ProbeMode.FRAGMENTED)),
+    "egress to no-role pod": (test_undeclared_egress_is_denied, (role(EAST), no_role(WEST), OTHER_PORT)),
+    "egress to external host": (test_undeclared_egress_is_denied, (role(EAST), find("", PeerKind.OUTSIDE))),
+    "recreated pod": (
+        test_policy_applies_to_changed_pods,
+        (no_role(EAST), role(EAST), SQL, None, ProbeMode.AFTER_RESTART),
+    ),
 }
 DECLARED = {
-    "SQL": (judge_database_ports, (role(EAST), role(WEST), SQL)),
-    "the console": (judge_console_port, (role(EAST), role(WEST), CONSOLE)),
-    "inside a region": (judge_intra_region, (role(EAST), role(EAST, index=1), SQL)),
-    "dependency": (judge_intra_region, (role(EAST), role(EAST, DCS_ROLE), ETCD)),
-    "DNS over UDP": (judge_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "UDP")),
-    "DNS over TCP": (judge_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "TCP")),
-    "a client": (judge_clients, (role(EAST, CLIENT), role(EAST), SQL)),
-    "baseline": (judge_baseline, (no_role(EAST), no_role(WEST), SQL)),
-    "recreated pod": (judge_new_connections, (role(EAST), role(EAST, index=1), SQL, None, ProbeMode.AFTER_RESTART)),
+    "SQL": (test_database_pods_reach_each_other_on_the_sql_port, (role(EAST), role(WEST), SQL)),
+    "the console": (test_database_pods_reach_each_other_on_the_console_port, (role(EAST), role(WEST), CONSOLE)),
+    "inside a region": (test_database_traffic_inside_a_region_is_allowed, (role(EAST), role(EAST, index=1), SQL)),
+    "dependency": (test_database_traffic_inside_a_region_is_allowed, (role(EAST), role(EAST, DCS_ROLE), ETCD)),
+    "DNS over UDP": (test_database_pods_reach_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "UDP")),
+    "DNS over TCP": (test_database_pods_reach_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "TCP")),
+    "a client": (test_declared_clients_reach_sql, (role(EAST, CLIENT), role(EAST), SQL)),
+    "baseline": (test_pods_without_a_role_connect, (no_role(EAST), no_role(WEST), SQL)),
+    "recreated pod": (
+        test_policy_applies_to_changed_pods,
+        (role(EAST), role(EAST, index=1), SQL, None, ProbeMode.AFTER_RESTART),
+    ),
 }
 
 
@@ -151,20 +167,20 @@ def test_udp_timeout_without_listener_is_inconclusive():
     facts = enforcement()
     no_listeners = tuple(replace(each, listening=()) for each in PARTICIPANTS)
     facts = change(facts, "trials", lambda trial: trial.received is False, received=None)
-    assert run_judge(judge_undeclared_ports, replace(facts, participants=no_listeners)).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(check_undeclared_ports, replace(facts, participants=no_listeners)).outcome is Outcome.INCONCLUSIVE
 
 
 def test_received_packet_passes_without_response():
     facts = change(
         enforcement(), "trials", between(no_role(EAST), role(EAST), SQL, None, ProbeMode.FRAGMENTED), received=True
     )
-    assert run_judge(judge_undeclared_ingress, facts).outcome is Outcome.VIOLATED
+    assert run_judge(test_undeclared_ingress_is_denied, facts).outcome is Outcome.VIOLATED
 
 
 def test_node_port_bypass_is_violated():
     facts = enforcement()
     by_node = FlowTrial(no_role(EAST), role(EAST), "TCP", SQL, ProbeOutcome.OPEN, ProbeMode.NODE_PORT, received=True)
-    verdict = run_judge(judge_undeclared_ingress, replace(facts, trials=(*facts.trials, by_node)))
+    verdict = run_judge(test_undeclared_ingress_is_denied, replace(facts, trials=(*facts.trials, by_node)))
     assert verdict.outcome is Outcome.VIOLATED
     assert f"TCP {SQL} (node-port)" in verdict.observed
 
@@ -174,7 +190,9 @@ def test_node_port_bypass_is_violated():
     [("closed-node-ports", "from pods of east they are unreachable"), ("spoofing-disabled", "needs probes.capture")],
 )
 def test_unavailable_bypass_only_warns(part, error):
-    verdict = run_judge(judge_undeclared_ingress, replace(enforcement(), gaps=(Gap(WEST, "bypass", error, (part,)),)))
+    verdict = run_judge(
+        test_undeclared_ingress_is_denied, replace(enforcement(), gaps=(Gap(WEST, "bypass", error, (part,)),))
+    )
     assert verdict.outcome is Outcome.MET
     assert any(error in warning for warning in verdict.warnings)
 
@@ -184,12 +202,13 @@ def test_failed_bypass_test_is_inconclusive(part):
     facts = replace(enforcement(), gaps=(Gap(WEST, "bypass", "403 Forbidden", (part,)),))
     outcomes = [run_judge(judge, facts).outcome for judge in DENY_JUDGES]
     assert outcomes == [Outcome.MET, Outcome.INCONCLUSIVE, Outcome.MET]
-    assert "403 Forbidden" in run_judge(judge_undeclared_ingress, facts).observed
+    assert "403 Forbidden" in run_judge(test_undeclared_ingress_is_denied, facts).observed
 
 
 def test_unprobed_node_ports_are_inconclusive():
     verdict = run_judge(
-        judge_undeclared_ingress, without(enforcement(), "trials", lambda trial: trial.mode is ProbeMode.NODE_PORT)
+        test_undeclared_ingress_is_denied,
+        without(enforcement(), "trials", lambda trial: trial.mode is ProbeMode.NODE_PORT),
     )
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "NodePorts: not probed" in verdict.observed
@@ -204,7 +223,7 @@ def test_unprobed_ipv6_is_inconclusive(judge):
 
 def test_reset_from_target_counts_as_passed():
     facts = change(enforcement(), "trials", between(no_role(EAST), member(WEST), SQL), outcome=ProbeOutcome.REFUSED)
-    assert run_judge(judge_undeclared_ingress, facts).outcome is Outcome.VIOLATED
+    assert run_judge(test_undeclared_ingress_is_denied, facts).outcome is Outcome.VIOLATED
 
 
 def partitioned(source, target):
@@ -224,7 +243,7 @@ def partitioned(source, target):
 def test_broken_path_is_not_violated(judge):
     verdict = run_judge(judge, partitioned(EAST, WEST))
     assert verdict.outcome in (Outcome.INCONCLUSIVE, Outcome.MET)
-    if judge in (judge_database_ports, judge_baseline):
+    if judge in (test_database_pods_reach_each_other_on_the_sql_port, test_pods_without_a_role_connect):
         assert "no traffic passes" in verdict.observed
 
 
@@ -232,12 +251,15 @@ def test_deny_all_policy_is_violated():
     spec = policy_spec(WEST) | {"ingress": []}
     objects = tuple(policy_object(WEST, spec) if item.region == WEST else item for item in policies().objects)
     policy_facts = replace(policies(), objects=objects)
-    assert judge_database_ports(PLAN, policy_facts, partitioned(EAST, WEST)).outcome is Outcome.VIOLATED
+    assert (
+        test_database_pods_reach_each_other_on_the_sql_port(PLAN, policy_facts, partitioned(EAST, WEST)).outcome
+        is Outcome.VIOLATED
+    )
 
 
 def test_unprobed_flow_is_inconclusive():
     facts = without(enforcement(), "trials", between(role(MIDDLE), role(WEST), SQL, "TCP"))
-    verdict = run_judge(judge_database_ports, facts)
+    verdict = run_judge(test_database_pods_reach_each_other_on_the_sql_port, facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert MIDDLE in verdict.observed
     assert WEST in verdict.observed
@@ -245,7 +267,7 @@ def test_unprobed_flow_is_inconclusive():
 
 def test_sweep_finds_undeclared_port():
     facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, (22, 23, CONSOLE, SQL)),))
-    verdict = run_judge(judge_undeclared_ports, facts)
+    verdict = run_judge(check_undeclared_ports, facts)
     assert verdict.outcome is Outcome.VIOLATED
     assert "22-23" in verdict.observed
 
@@ -253,14 +275,14 @@ def test_sweep_finds_undeclared_port():
 @pytest.mark.parametrize("reached", [(), (SQL,)])
 def test_sweep_missing_declared_port_is_inconclusive(reached):
     facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, reached),))
-    assert run_judge(judge_undeclared_ports, facts).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(check_undeclared_ports, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_sampled_sweep_may_omit_declared_ports():
     facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, (), ports=(7, 99)),))
-    assert run_judge(judge_undeclared_ports, facts).outcome is Outcome.MET
+    assert run_judge(check_undeclared_ports, facts).outcome is Outcome.MET
     facts = replace(facts, sweeps=(replace(facts.sweeps[0], reached=(99,)),))
-    assert "2 of TCP 1-65535" in run_judge(judge_undeclared_ports, facts).observed
+    assert "2 of TCP 1-65535" in run_judge(check_undeclared_ports, facts).observed
 
 
 def test_failed_sweep_affects_only_port_check():
@@ -271,7 +293,7 @@ def test_failed_sweep_affects_only_port_check():
 
 def test_missing_sctp_only_warns():
     facts = replace(enforcement(), gaps=(Gap(WEST, "flows over SCTP", "no kernel has it", ("sctp",)),))
-    verdict = run_judge(judge_undeclared_ports, facts)
+    verdict = run_judge(check_undeclared_ports, facts)
     assert verdict.outcome is Outcome.MET
     assert any("SCTP" in warning and WEST in warning for warning in verdict.warnings)
 
@@ -282,35 +304,45 @@ def test_local_node_is_always_allowed():
     participants = tuple(target if number == role(EAST) else each for number, each in enumerate(PARTICIPANTS))
     trial = replace(enforcement().trials[0], source=source, target=role(EAST), mode=ProbeMode.NODE)
     facts = replace(enforcement(), participants=participants)
-    assert run_judge(judge_undeclared_ingress, replace(facts, trials=(*facts.trials, trial))).outcome is Outcome.MET
+    assert (
+        run_judge(test_undeclared_ingress_is_denied, replace(facts, trials=(*facts.trials, trial))).outcome
+        is Outcome.MET
+    )
 
 
 def test_no_declared_clients_is_not_applicable():
     intent = replace(PLAN.policy, allow=tuple(flow for flow in PLAN.policy.allow if flow.source != CLIENT))
-    verdict = run_judge(judge_clients, enforcement(), replace(PLAN, policy=intent))
+    verdict = run_judge(test_declared_clients_reach_sql, enforcement(), replace(PLAN, policy=intent))
     assert verdict.outcome is Outcome.NOT_APPLICABLE
 
 
 def test_additional_declared_port_is_required():
     intent = replace(PLAN.policy, allow=(*PLAN.policy.allow, AllowedFlow("database", "database", (OTHER_PORT,))))
-    assert run_judge(judge_database_ports, enforcement(), replace(PLAN, policy=intent)).outcome is Outcome.VIOLATED
+    assert (
+        run_judge(
+            test_database_pods_reach_each_other_on_the_sql_port, enforcement(), replace(PLAN, policy=intent)
+        ).outcome
+        is Outcome.VIOLATED
+    )
 
 
 def test_finding_reports_unenforced_policy():
-    verdict = run_judge(judge_undeclared_ingress, with_passed(enforcement(), no_role(EAST), role(WEST), SQL))
+    verdict = run_judge(test_undeclared_ingress_is_denied, with_passed(enforcement(), no_role(EAST), role(WEST), SQL))
     assert "policy denies it" in verdict.observed
     assert "yet it passed" in verdict.observed
     assert "has not programmed the policy" in (verdict.cause or "")
 
 
 def test_blocked_flow_names_allowing_rule():
-    verdict = run_judge(judge_database_ports, with_dropped(enforcement(), role(EAST), role(WEST), SQL))
+    verdict = run_judge(
+        test_database_pods_reach_each_other_on_the_sql_port, with_dropped(enforcement(), role(EAST), role(WEST), SQL)
+    )
     assert f"rule gnp/crdb-geography-isolation/ingress/0 of {WEST}" in verdict.observed
     assert "yet it was blocked" in verdict.observed
 
 
 def test_established_connections_only_warn():
-    verdict = run_judge(judge_new_connections, enforcement())
+    verdict = run_judge(test_policy_applies_to_changed_pods, enforcement())
     assert verdict.outcome is Outcome.MET
     assert any("stayed open" in warning for warning in verdict.warnings)
 
@@ -320,7 +352,7 @@ def test_propagation_is_required_in_every_region(mode):
     facts = without(
         enforcement(), "trials", lambda trial: trial.mode is mode and PARTICIPANTS[trial.target].region == MIDDLE
     )
-    verdict = run_judge(judge_new_connections, facts)
+    verdict = run_judge(test_policy_applies_to_changed_pods, facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert MIDDLE in verdict.observed
 
@@ -333,7 +365,7 @@ def test_relabelling_needs_prior_control():
         outcome=ProbeOutcome.DROPPED,
         received=False,
     )
-    assert run_judge(judge_new_connections, facts).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(test_policy_applies_to_changed_pods, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def namespaced(kind, *namespaces):
@@ -381,7 +413,7 @@ def unrestricted_test_pods():
 
 
 @pytest.mark.parametrize("kind", NAMESPACED)
-@pytest.mark.parametrize("judge", [*DENY_JUDGES, judge_new_connections])
+@pytest.mark.parametrize("judge", [*DENY_JUDGES, test_policy_applies_to_changed_pods])
 def test_unrepresentative_pods_are_inconclusive(judge, kind):
     verdict = judge(NAMESPACED[kind], namespaced(kind, ""), unrestricted_test_pods())
     assert verdict.outcome is Outcome.INCONCLUSIVE
@@ -390,7 +422,7 @@ def test_unrepresentative_pods_are_inconclusive(judge, kind):
 
 
 @pytest.mark.parametrize("kind", NAMESPACED)
-@pytest.mark.parametrize("judge", [*DENY_JUDGES, judge_new_connections])
+@pytest.mark.parametrize("judge", [*DENY_JUDGES, test_policy_applies_to_changed_pods])
 def test_copied_policies_make_pods_representative(judge, kind):
     policy_facts = namespaced(kind, "", PROBES)
     assert judge(NAMESPACED[kind], policy_facts, enforcement()).outcome is Outcome.MET
@@ -406,7 +438,7 @@ def test_namespace_restricted_peers_are_inconclusive():
     spec["ingress"][0] |= {"source": source}
     policy_facts = replace(policies(), objects=(*policies().objects[:2], policy_object(WEST, spec)))
     dropped = with_dropped(enforcement(), role(EAST), role(WEST), SQL)
-    verdict = judge_database_ports(PLAN, policy_facts, dropped)
+    verdict = test_database_pods_reach_each_other_on_the_sql_port(PLAN, policy_facts, dropped)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "denies it for test pods" in verdict.observed
 
@@ -423,7 +455,9 @@ def test_selection_by_other_label_is_inconclusive():
         for region in REGIONS
     ]
     policy_facts = replace(policy_facts, endpoints=pods, objects=tuple(by_chart))
-    assert judge_undeclared_ingress(PLAN, policy_facts, unrestricted_test_pods()).outcome is Outcome.INCONCLUSIVE
+    assert (
+        test_undeclared_ingress_is_denied(PLAN, policy_facts, unrestricted_test_pods()).outcome is Outcome.INCONCLUSIVE
+    )
 
 
 @pytest.mark.parametrize("judge", DENY_JUDGES)
@@ -434,13 +468,15 @@ def test_unread_policies_are_inconclusive(judge):
 
 def test_unprobed_dependency_is_inconclusive():
     facts = without(enforcement(), "trials", lambda trial: trial.port == ETCD)
-    assert run_judge(judge_intra_region, facts).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(test_database_traffic_inside_a_region_is_allowed, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_dry_run_does_not_cover_namesake_in_another_api_group():
     facts = policies()
     namesake = replace(facts.objects[0], api_version="example.net/v1")
-    assert judge_admission(replace(facts, objects=(*facts.objects, namesake))).outcome is Outcome.INCONCLUSIVE
+    assert (
+        test_policies_pass_dry_run(replace(facts, objects=(*facts.objects, namesake))).outcome is Outcome.INCONCLUSIVE
+    )
 
 
 @pytest.mark.parametrize(("port", "intended"), [(443, None), (444, False)])

@@ -6,17 +6,17 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from meshproof.analysis.policy.judges.admission import judge_admission
-from meshproof.analysis.policy.judges.coverage import judge_policy_coverage
-from meshproof.analysis.policy.judges.labels import judge_labels
-from meshproof.analysis.policy.judges.remote_endpoints import judge_remote_endpoints
-from meshproof.analysis.policy.judges.rules import judge_matching, judge_satisfiable
-from meshproof.analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
 from meshproof.analysis.policy.read import world_of
 from meshproof.lab.cilium.isolation import isolation_policy
 from meshproof.model.facts import Admission, Gap, PolicyObject
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Outcome
+from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
+from meshproof.suites.policy.test_coverage import test_every_cluster_has_its_policy
+from meshproof.suites.policy.test_labels import test_database_pods_have_region_label
+from meshproof.suites.policy.test_remote_endpoints import test_remote_endpoints_are_known
+from meshproof.suites.policy.test_rules import test_every_selector_matches_something, test_selectors_are_satisfiable
+from meshproof.suites.policy.test_scopes import test_selectors_name_their_cluster, test_selectors_name_their_namespace
 from tests.topologies import azure_cilium
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,
@@ -31,20 +31,20 @@ from tests.unit.analysis.policy.judges.policy_world import (
 )
 
 JUDGES = (
-    judge_satisfiable,
-    judge_matching,
-    judge_labels,
-    judge_admission,
-    judge_remote_endpoints,
-    judge_policy_coverage,
+    test_selectors_are_satisfiable,
+    test_every_selector_matches_something,
+    test_database_pods_have_region_label,
+    test_policies_pass_dry_run,
+    test_remote_endpoints_are_known,
+    test_every_cluster_has_its_policy,
 )
 PARTS = {
-    judge_satisfiable: "objects",
-    judge_matching: "objects",
-    judge_labels: "endpoints",
-    judge_admission: "admissions",
-    judge_remote_endpoints: "remotes",
-    judge_policy_coverage: "objects",
+    test_selectors_are_satisfiable: "objects",
+    test_every_selector_matches_something: "objects",
+    test_database_pods_have_region_label: "endpoints",
+    test_policies_pass_dry_run: "admissions",
+    test_remote_endpoints_are_known: "remotes",
+    test_every_cluster_has_its_policy: "objects",
 }
 AZURE = azure_cilium("demo")
 
@@ -54,7 +54,7 @@ def outcome(judge, facts, plan=PLAN):
 
 
 def run_judge(judge, facts, plan=PLAN):
-    return judge(facts) if judge is judge_admission else judge(plan, facts)
+    return judge(facts) if judge is test_policies_pass_dry_run else judge(plan, facts)
 
 
 def in_east(fact):
@@ -83,7 +83,7 @@ def test_read_error_is_inconclusive(judge):
 class TestLabels:
     def test_label_missing_on_pod(self):
         facts = change(policies(), "endpoints", member, labels=(("app", "cockroachdb"),))
-        verdict = judge_labels(PLAN, facts)
+        verdict = test_database_pods_have_region_label(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"{EAST}/cockroachdb-1"
         assert "no label geography" in verdict.observed
@@ -95,27 +95,28 @@ class TestLabels:
             lambda fact: in_east(fact) and fact.name.startswith("cockroachdb"),
             template_labels=(("app", "cockroachdb"),),
         )
-        verdict = judge_labels(PLAN, facts)
+        verdict = test_database_pods_have_region_label(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject.startswith("the template of")
         assert EAST in verdict.findings[0].subject
 
     def test_wrong_region_label(self):
         facts = change(policies(), "endpoints", member, labels=(("app", "cockroachdb"), ("geography", WEST)))
-        assert f"geography={WEST}" in judge_labels(PLAN, facts).observed
+        assert f"geography={WEST}" in test_database_pods_have_region_label(PLAN, facts).observed
 
     def test_unread_template_is_inconclusive(self):
         assert (
-            outcome(judge_labels, change(policies(), "endpoints", member, template_labels=None)) is Outcome.INCONCLUSIVE
+            outcome(test_database_pods_have_region_label, change(policies(), "endpoints", member, template_labels=None))
+            is Outcome.INCONCLUSIVE
         )
 
     def test_region_without_pods_is_inconclusive(self):
         facts = without(policies(), "endpoints", in_east)
-        assert outcome(judge_labels, facts) is Outcome.INCONCLUSIVE
+        assert outcome(test_database_pods_have_region_label, facts) is Outcome.INCONCLUSIVE
 
     def test_no_region_label_is_not_applicable(self):
         plan = replace(PLAN, policy=replace(PLAN.policy, region_label=""))
-        assert outcome(judge_labels, policies(), plan) is Outcome.NOT_APPLICABLE
+        assert outcome(test_database_pods_have_region_label, policies(), plan) is Outcome.NOT_APPLICABLE
 
 
 class TestAdmission:
@@ -123,34 +124,35 @@ class TestAdmission:
         facts = change(
             policies(), "admissions", in_east, accepted=False, message='strict decoding: unknown field "spec.tier"'
         )
-        verdict = judge_admission(facts)
+        verdict = test_policies_pass_dry_run(facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "spec.tier" in verdict.observed
 
     def test_dropped_field(self):
-        verdict = judge_admission(change(policies(), "admissions", in_east, dropped=("spec.egresss",)))
+        verdict = test_policies_pass_dry_run(change(policies(), "admissions", in_east, dropped=("spec.egresss",)))
         assert verdict.outcome is Outcome.VIOLATED
         assert "spec.egresss dropped" in verdict.observed
 
     def test_missing_dry_run_is_inconclusive(self):
-        assert outcome(judge_admission, without(policies(), "admissions", in_east)) is Outcome.INCONCLUSIVE
+        assert outcome(test_policies_pass_dry_run, without(policies(), "admissions", in_east)) is Outcome.INCONCLUSIVE
 
     def test_failed_dry_run_is_inconclusive(self):
         assert (
-            outcome(judge_admission, change(policies(), "admissions", in_east, accepted=None)) is Outcome.INCONCLUSIVE
+            outcome(test_policies_pass_dry_run, change(policies(), "admissions", in_east, accepted=None))
+            is Outcome.INCONCLUSIVE
         )
 
 
 class TestRemoteEndpoints:
     def test_no_remote_source(self):
         facts = without(policies(), "remotes", lambda fact: (fact.region, fact.remote) == (EAST, WEST))
-        verdict = judge_remote_endpoints(PLAN, facts)
+        verdict = test_remote_endpoints_are_known(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"engine of {EAST}, pods of {WEST}"
 
     def test_federation_out_of_sync(self):
         facts = change(policies(), "remotes", in_east, in_sync=False, detail="401 Unauthorized")
-        verdict = judge_remote_endpoints(PLAN, facts)
+        verdict = test_remote_endpoints_are_known(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "401" in verdict.observed
         assert verdict.layer is Layer.CONTROL
@@ -165,7 +167,7 @@ class TestRemoteEndpoints:
             in_sync=None,
             networks=nets,
         )
-        verdict = judge_remote_endpoints(PLAN, facts)
+        verdict = test_remote_endpoints_are_known(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "cockroachdb-2" in verdict.observed
 
@@ -176,8 +178,11 @@ class TestRemoteEndpoints:
             for number in (50, 51, 52)
         )
         rest = tuple(fact for fact in policies().remotes if fact != view)
-        assert outcome(judge_remote_endpoints, replace(policies(), remotes=(*rest, *sets))) is Outcome.MET
-        assert outcome(judge_remote_endpoints, replace(policies(), remotes=(*rest, *sets[1:]))) is Outcome.VIOLATED
+        assert outcome(test_remote_endpoints_are_known, replace(policies(), remotes=(*rest, *sets))) is Outcome.MET
+        assert (
+            outcome(test_remote_endpoints_are_known, replace(policies(), remotes=(*rest, *sets[1:])))
+            is Outcome.VIOLATED
+        )
 
     def test_network_set_lists_reassigned_address(self):
         nets = tuple(IPv4Network(address(WEST, number)) for number in (50, 51, 52, 71))
@@ -189,24 +194,24 @@ class TestRemoteEndpoints:
             in_sync=None,
             networks=nets,
         )
-        verdict = judge_remote_endpoints(PLAN, facts)
+        verdict = test_remote_endpoints_are_known(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "web/other" in verdict.observed
 
     def test_ipcache_lacks_remote_pods(self):
         facts = change(policies(), "remotes", in_east, source="identity", node="node-1", networks=())
-        verdict = judge_remote_endpoints(PLAN, facts)
+        verdict = test_remote_endpoints_are_known(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "identity on node-1 lacks cockroachdb-0" in verdict.observed
 
     def test_missing_sync_status_is_inconclusive(self):
         facts = change(policies(), "remotes", in_east, in_sync=None, networks=())
-        assert outcome(judge_remote_endpoints, facts) is Outcome.INCONCLUSIVE
+        assert outcome(test_remote_endpoints_are_known, facts) is Outcome.INCONCLUSIVE
 
 
 class TestCoverage:
     def test_cluster_without_policy(self):
-        verdict = judge_policy_coverage(PLAN, without(policies(), "objects", in_east))
+        verdict = test_every_cluster_has_its_policy(PLAN, without(policies(), "objects", in_east))
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"cluster {EAST}"
         assert "has no enforced policy" in verdict.observed
@@ -215,14 +220,14 @@ class TestCoverage:
         objects = tuple(
             policy_object(EAST, policy_spec(WEST)) if in_east(item) else item for item in policies().objects
         )
-        verdict = judge_policy_coverage(PLAN, replace(policies(), objects=objects))
+        verdict = test_every_cluster_has_its_policy(PLAN, replace(policies(), objects=objects))
         assert verdict.outcome is Outcome.VIOLATED
         assert f"selects the labels of {WEST}" in verdict.observed
 
     def test_ingress_only_policy(self):
         spec = policy_spec(EAST) | {"types": ["Ingress"]}
         objects = tuple(policy_object(EAST, spec) if in_east(item) else item for item in policies().objects)
-        verdict = judge_policy_coverage(PLAN, replace(policies(), objects=objects))
+        verdict = test_every_cluster_has_its_policy(PLAN, replace(policies(), objects=objects))
         assert verdict.outcome is Outcome.VIOLATED
         assert "egress" in verdict.observed
 
@@ -239,15 +244,15 @@ class TestSatisfiable:
     def test_one_label_with_two_values(self):
         both = "geography == 'us-east-2' && geography == 'us-west-1'"
         facts = edited(lambda spec: spec["ingress"][0].update(source={"selector": both}))
-        verdict = judge_satisfiable(PLAN, facts)
+        verdict = test_selectors_are_satisfiable(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "a label has one value" in verdict.observed
         assert verdict.findings[0].subject == f"{EAST}: gnp/crdb-geography-isolation"
-        assert outcome(judge_matching, facts) is Outcome.MET
+        assert outcome(test_every_selector_matches_something, facts) is Outcome.MET
 
     def test_inactive_direction_only_warns(self):
         facts = edited(lambda spec: spec.update(types=["Ingress"]))
-        verdict = judge_satisfiable(PLAN, facts)
+        verdict = test_selectors_are_satisfiable(PLAN, facts)
         assert verdict.outcome is Outcome.MET
         assert any("egress/0 has no effect" in warning for warning in verdict.warnings)
 
@@ -258,35 +263,35 @@ class TestSatisfiable:
                 {"key": "geography", "operator": "In", "values": [value]} for value in ("eastus", "westus")
             ]
 
-        assert outcome(judge_satisfiable, cilium(both), AZURE.plan) is Outcome.VIOLATED
-        assert outcome(judge_satisfiable, cilium(), AZURE.plan) is Outcome.MET
+        assert outcome(test_selectors_are_satisfiable, cilium(both), AZURE.plan) is Outcome.VIOLATED
+        assert outcome(test_selectors_are_satisfiable, cilium(), AZURE.plan) is Outcome.MET
 
 
 class TestMatching:
     def test_unmatched_rule(self):
         facts = edited(lambda spec: spec["egress"][2]["destination"].update(selector="app == 'cockroach'"))
-        verdict = judge_matching(PLAN, facts)
+        verdict = test_every_selector_matches_something(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert 'no endpoint matches app == "cockroach"' in verdict.observed
-        assert outcome(judge_satisfiable, facts) is Outcome.MET
+        assert outcome(test_selectors_are_satisfiable, facts) is Outcome.MET
 
     def test_unmatched_policy(self):
         facts = edited(lambda spec: spec.update(selector="app == 'cockroach'"))
-        assert "selects no endpoint" in judge_matching(PLAN, facts).observed
+        assert "selects no endpoint" in test_every_selector_matches_something(PLAN, facts).observed
 
     def test_unlabelled_database_pods(self):
         facts = change(policies(), "endpoints", lambda pod: pod.name.startswith("cockroachdb"), labels=())
-        assert outcome(judge_matching, facts) is Outcome.VIOLATED
+        assert outcome(test_every_selector_matches_something, facts) is Outcome.VIOLATED
 
     def test_declared_role_needs_no_pods(self):
         facts = without(policies(), "endpoints", lambda pod: pod.name in ("front", "etcd-0"))
-        assert outcome(judge_matching, facts) is Outcome.MET
+        assert outcome(test_every_selector_matches_something, facts) is Outcome.MET
 
     def test_unmatched_cilium_policy(self):
         def misspell(region, document):
             document["spec"]["endpointSelector"]["matchLabels"]["app"] = "cockroach"
 
-        verdict = judge_matching(AZURE.plan, cilium(misspell))
+        verdict = test_every_selector_matches_something(AZURE.plan, cilium(misspell))
         assert verdict.outcome is Outcome.VIOLATED
         assert any("no pod in the cluster matches" in finding.observed for finding in verdict.findings)
 
@@ -313,7 +318,10 @@ def without_key(key):
 
 
 class TestScopes:
-    JUDGES = ((judge_cluster_scope, "policy.cluster"), (judge_namespace_scope, "pod.namespace"))
+    JUDGES = (
+        (test_selectors_name_their_cluster, "policy.cluster"),
+        (test_selectors_name_their_namespace, "pod.namespace"),
+    )
 
     @pytest.mark.parametrize(("judge", "key"), JUDGES)
     def test_explicit_scope_is_met(self, judge, key):
@@ -322,7 +330,7 @@ class TestScopes:
         assert verdict.examined
 
     def test_clusterwide_policy_without_namespace_is_violated(self):
-        verdict = judge_namespace_scope(AZURE.plan, cilium(without_key("pod.namespace")))
+        verdict = test_selectors_name_their_namespace(AZURE.plan, cilium(without_key("pod.namespace")))
         assert verdict.outcome is Outcome.VIOLATED
         assert "ingress rule 1" in verdict.findings[0].subject
 
@@ -339,32 +347,32 @@ class TestScopes:
             cilium(without_key("policy.cluster")),
             settings=((AZURE.regions[0].name, "policy-default-local-cluster", "true"),),
         )
-        assert "the local cluster only" in judge_cluster_scope(AZURE.plan, facts).observed
+        assert "the local cluster only" in test_selectors_name_their_cluster(AZURE.plan, facts).observed
 
     def test_unknown_cluster(self):
         def misspell(region, document):
             rows = document["spec"]["ingress"][0]["fromEndpoints"][0]["matchExpressions"]
             next(row for row in rows if row["key"].endswith("policy.cluster"))["values"][0] += "x"
 
-        assert outcome(judge_cluster_scope, cilium(misspell), AZURE.plan) is Outcome.VIOLATED
+        assert outcome(test_selectors_name_their_cluster, cilium(misspell), AZURE.plan) is Outcome.VIOLATED
 
 
 def test_coverage_ignores_enforcement_mode():
     first = AZURE.regions[0].name
     facts = replace(cilium(), settings=((first, "enable-policy", "never"),))
-    assert outcome(judge_policy_coverage, facts, AZURE.plan) is Outcome.MET
+    assert outcome(test_every_cluster_has_its_policy, facts, AZURE.plan) is Outcome.MET
     world = world_of(facts, AZURE.plan)
     assert [world.options_of(region.name).enforcement_mode for region in AZURE.regions[:2]] == ["never", "default"]
 
 
 def test_admission_subject_includes_namespace():
     admission = Admission(EAST, "NetworkPolicy", "web", "front", False, message="no")
-    verdict = judge_admission(replace(policies(), admissions=(*policies().admissions, admission)))
+    verdict = test_policies_pass_dry_run(replace(policies(), admissions=(*policies().admissions, admission)))
     assert verdict.findings[0].subject == f"{EAST}: NetworkPolicy web/front"
 
 
 def test_unmatched_selector_with_unread_pods_is_inconclusive():
     facts = policies()
     unread = replace(facts, endpoints=facts.endpoints[:1], gaps=(Gap(WEST, "pods", "timed out", ("endpoints",)),))
-    assert judge_matching(PLAN, replace(unread, gaps=())).outcome is Outcome.VIOLATED
-    assert judge_matching(PLAN, unread).outcome is Outcome.INCONCLUSIVE
+    assert test_every_selector_matches_something(PLAN, replace(unread, gaps=())).outcome is Outcome.VIOLATED
+    assert test_every_selector_matches_something(PLAN, unread).outcome is Outcome.INCONCLUSIVE

@@ -5,18 +5,23 @@ from itertools import permutations, product
 
 import pytest
 
-from meshproof.analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports, judge_dns
-from meshproof.analysis.policy.judges.denied import (
-    judge_undeclared_egress,
-    judge_undeclared_ingress,
-    judge_undeclared_ports,
-)
 from meshproof.analysis.policy.judges.predicted import PolicyPredictor
-from meshproof.analysis.policy.judges.propagation import judge_new_connections
 from meshproof.model.facts import Enforcement, Gap, PeerKind, ProbeOutcome
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.plan import CLIENT
 from meshproof.model.verdict import Outcome
+from meshproof.suites.policy.test_allowed import (
+    test_database_pods_reach_dns,
+    test_database_pods_reach_each_other_on_the_console_port,
+    test_database_pods_reach_each_other_on_the_sql_port,
+    test_declared_clients_reach_sql,
+)
+from meshproof.suites.policy.test_denied import (
+    check_undeclared_ports,
+    test_undeclared_egress_is_denied,
+    test_undeclared_ingress_is_denied,
+)
+from meshproof.suites.policy.test_propagation import test_policy_applies_to_changed_pods
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,
@@ -45,7 +50,13 @@ from tests.unit.analysis.policy.judges.policy_world import (
 )
 
 UNUSED = tuple(Gap(region, "database test pods", "policy differs", (TEST_PODS_UNUSED,)) for region in REGIONS)
-FROM_REAL_PODS = (judge_database_ports, judge_console_port, judge_dns, judge_undeclared_ports, judge_undeclared_egress)
+FROM_REAL_PODS = (
+    test_database_pods_reach_each_other_on_the_sql_port,
+    test_database_pods_reach_each_other_on_the_console_port,
+    test_database_pods_reach_dns,
+    check_undeclared_ports,
+    test_undeclared_egress_is_denied,
+)
 
 
 def real_pods():
@@ -85,28 +96,32 @@ def test_without_any_sender_the_verdict_names_the_key(judge):
     verdict = judge(PLAN, policies(), facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "set probes.workload_access" in verdict.observed
-    assert judge_undeclared_ingress(PLAN, policies(), facts).outcome is Outcome.MET
+    assert test_undeclared_ingress_is_denied(PLAN, policies(), facts).outcome is Outcome.MET
 
 
 def test_relabelling_is_not_tested_without_test_pods():
-    verdict = judge_new_connections(PLAN, policies(), real_pods())
+    verdict = test_policy_applies_to_changed_pods(PLAN, policies(), real_pods())
     assert (verdict.outcome, verdict.opt_in) == (Outcome.NOT_TESTED, True)
 
 
 def test_blocked_port_names_both_pods():
     facts = change(real_pods(), "trials", between(member(EAST), member(WEST), CONSOLE), outcome=ProbeOutcome.DROPPED)
-    (finding,) = judge_console_port(PLAN, policies(), facts).findings
+    (finding,) = test_database_pods_reach_each_other_on_the_console_port(PLAN, policies(), facts).findings
     assert finding.subject == f"{EAST}/cockroachdb-0 -> {WEST}/cockroachdb-0"
 
 
 def test_pod_that_was_deleted_while_it_sent_is_not_a_violation():
     facts = change(real_pods(), "trials", between(member(EAST), member(WEST), CONSOLE), outcome=ProbeOutcome.DROPPED)
     facts = change(facts, "participants", lambda each: each == PARTICIPANTS[member(EAST)], healthy=False)
-    assert judge_console_port(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
+    assert (
+        test_database_pods_reach_each_other_on_the_console_port(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
+    )
 
 
 def test_unenforced_egress_names_the_pod():
-    verdict = judge_undeclared_egress(PLAN, policies(), with_passed(real_pods(), member(MIDDLE), no_role(MIDDLE)))
+    verdict = test_undeclared_egress_is_denied(
+        PLAN, policies(), with_passed(real_pods(), member(MIDDLE), no_role(MIDDLE))
+    )
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.observed.startswith(f"{MIDDLE}/cockroachdb-0 -> ")
 
@@ -115,11 +130,11 @@ def test_unenforced_egress_names_the_pod():
 def test_refusal_proves_that_the_packet_was_not_filtered(protocol):
     probe = between(member(EAST), member(WEST), OTHER_PORT, protocol)
     facts = change(real_pods(), "trials", probe, outcome=ProbeOutcome.REFUSED)
-    assert judge_undeclared_ports(PLAN, policies(), facts).outcome is Outcome.VIOLATED
+    assert check_undeclared_ports(PLAN, policies(), facts).outcome is Outcome.VIOLATED
 
 
 def test_silence_of_a_udp_port_is_not_counted_as_a_denial():
-    verdict = judge_undeclared_ports(PLAN, policies(), real_pods())
+    verdict = check_undeclared_ports(PLAN, policies(), real_pods())
     assert "UDP" not in verdict.observed
     assert any("workload_access: listen" in remark for remark in verdict.warnings)
 
@@ -127,7 +142,7 @@ def test_silence_of_a_udp_port_is_not_counted_as_a_denial():
 def test_test_pod_does_not_replace_a_real_pod_that_could_not_send():
     failed = replace(passed(member(EAST), member(WEST), SQL), outcome=ProbeOutcome.INCONCLUSIVE, detail="setns")
     facts = replace(enforcement(), trials=(*enforcement().trials, failed))
-    assert judge_database_ports(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
+    assert test_database_pods_reach_each_other_on_the_sql_port(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_peers_limited_to_the_database_namespaces_exclude_test_pods():
@@ -147,6 +162,6 @@ def test_client_that_the_file_does_not_place(namespace, outcome):
     facts = real_pods()
     for a, b in product(REGIONS, repeat=2):
         facts = with_dropped(facts, role(a, CLIENT), member(b))
-    verdict = judge_clients(PLAN, edited(limit), facts)
+    verdict = test_declared_clients_reach_sql(PLAN, edited(limit), facts)
     assert verdict.outcome is outcome
     assert ("set policy.roles.client.namespace" in verdict.observed) is (outcome is Outcome.INCONCLUSIVE)

@@ -5,10 +5,10 @@ from itertools import product
 
 import pytest
 
-from meshproof.analysis.policy.judges.removal import judge_removal
 from meshproof.model.facts import PolicyRemoval
 from meshproof.model.plan import CLIENT
 from meshproof.model.verdict import Outcome
+from meshproof.suites.policy.test_removal import check_removal
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,
     PARTICIPANTS,
@@ -34,7 +34,7 @@ def run_judge(stages, target, regions=REGIONS):
         (*(healthy(*pair, SQL) for pair in pairs), stage(no_role(EAST), target, SQL))
         for healthy, stage in zip(HEALTHY, stages, strict=True)
     )
-    return judge_removal(PLAN, policies(), PolicyRemoval(PARTICIPANTS, *trials)).outcome
+    return check_removal(PLAN, policies(), PolicyRemoval(PARTICIPANTS, *trials)).outcome
 
 
 @pytest.mark.parametrize(

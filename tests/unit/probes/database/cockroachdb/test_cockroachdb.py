@@ -9,7 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.analysis.formation import client_access, membership, placement
+from meshproof.analysis.formation import membership, placement
+from meshproof.analysis.formation.membership import check_read_after_write
 from meshproof.analysis.survival.impact import missing_acceptance, predict_impact
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.facts.operation import OperationResult, OperationType
@@ -21,6 +22,13 @@ from meshproof.probes.database.cockroachdb import rebalancing
 from meshproof.probes.database.interface import DatabaseError, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.observers.formation import database as observer
+from meshproof.suites.formation import test_membership, test_placement
+from meshproof.suites.formation.test_client_access import (
+    test_every_region_reads_and_writes,
+    test_health_endpoints_return_200,
+    test_sql_endpoints_are_reachable,
+)
+from meshproof.suites.mtu.test_client_access import test_large_rows_cross_between_regions
 from tests.unit.analysis.formation.database_world import workloads
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Range
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, LocalDialer, adapter
@@ -31,20 +39,20 @@ newest_release = pytest.mark.parametrize("cluster", RELEASES[-1:], indirect=True
 """For behaviour that does not depend on the release."""
 
 JUDGES = {
-    "DB-FORM-001": membership.judge_live_nodes,
-    "DB-FORM-002": membership.judge_one_cluster,
-    "DB-FORM-003": membership.judge_localities,
-    "DB-FORM-008": membership.judge_advertised_names,
-    "DB-FORM-010": membership.judge_links,
-    "DB-FORM-011": client_access.judge_read_after_write,
-    "DB-FORM-012": client_access.judge_reads_and_writes,
-    "DB-FORM-013": lambda plan, facts: placement.judge_range_health(facts),
-    "DB-FORM-014": placement.judge_replica_placement,
-    "DB-FORM-018": client_access.judge_sql_endpoints,
-    "DB-FORM-019": client_access.judge_health,
-    "DB-FORM-022": membership.judge_clock_offsets,
-    "NET-MTU-010": client_access.judge_large_rows,
-    "DB-SURV-012": placement.judge_zone_goals,
+    "DB-FORM-001": membership.check_live_nodes,
+    "DB-FORM-002": test_membership.test_all_nodes_belong_to_one_database,
+    "DB-FORM-003": test_membership.test_localities_match_regions,
+    "DB-FORM-008": test_membership.test_nodes_advertise_fqdn,
+    "DB-FORM-010": membership.check_links,
+    "DB-FORM-011": check_read_after_write,
+    "DB-FORM-012": test_every_region_reads_and_writes,
+    "DB-FORM-013": lambda plan, facts: test_placement.test_no_range_is_under_replicated(facts),
+    "DB-FORM-014": test_placement.test_replicas_are_spread_over_the_regions,
+    "DB-FORM-018": test_sql_endpoints_are_reachable,
+    "DB-FORM-019": test_health_endpoints_return_200,
+    "DB-FORM-022": test_membership.test_clock_offsets_are_below_limit,
+    "NET-MTU-010": test_large_rows_cross_between_regions,
+    "DB-SURV-012": placement.check_zone_goals,
 }
 
 
@@ -172,8 +180,8 @@ def test_detects_uninitialised_pods(cluster, database, plan):
     cluster.initialised = False
     facts, objects = database.observe(), workloads(plan)
     waiting = replace(objects, pods=tuple(replace(pod, ready=False) for pod in objects.pods))
-    assert membership.judge_before_init(facts, waiting).outcome is Outcome.MET
-    assert membership.judge_before_init(facts, objects).outcome is Outcome.VIOLATED
+    assert test_membership.test_pods_wait_for_initialisation(facts, waiting).outcome is Outcome.MET
+    assert test_membership.test_pods_wait_for_initialisation(facts, objects).outcome is Outcome.VIOLATED
 
 
 class TestRebalancing:
@@ -494,7 +502,7 @@ class TestRangeListings:
         assert [x.database for x in placement.survival_table(plan, facts) if x.survives is False] == [name]
         for declared in (name, f"{name}.orders.old"):
             single = replace(plan, database=replace(plan.database, single_region=(declared,)))
-            assert placement.judge_replica_placement(single, facts).outcome is Outcome.MET
+            assert test_placement.test_replicas_are_spread_over_the_regions(single, facts).outcome is Outcome.MET
 
     def test_only_an_admin_knows_that_a_table_is_dropped(self, cluster, servers, certificates, plan):
         cluster.ranges.insert(0, Range(90, "/Table/131", None, None, (1, 2, 3), (4, 7)))

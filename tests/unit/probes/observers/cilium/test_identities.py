@@ -5,11 +5,11 @@ from datetime import timedelta
 
 import pytest
 
-from meshproof.analysis.control_plane.sync import judge_known_identities
 from meshproof.analysis.parsers.cilium import ListedIdentity
 from meshproof.model.plan import mesh_name
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.cilium.identities import missing_identities
+from meshproof.suites.routing.test_sync import test_identities_are_synchronized
 from tests.unit.analysis.cilium_world import perfect_cilium
 
 WORLD = perfect_cilium()
@@ -51,4 +51,4 @@ def test_verdict_for_shorter_list(missing, outcome):
     first, *rest = WORLD.federation.identities
     identities = (replace(first, identities=first.identities - 1, missing=missing), *rest)
     federation = replace(WORLD.federation, identities=identities)
-    assert judge_known_identities(PLAN, WORLD.inventory, federation).outcome is outcome
+    assert test_identities_are_synchronized(PLAN, WORLD.inventory, federation).outcome is outcome

@@ -24,7 +24,6 @@ from meshproof.model.facts import (
     PolicyEndpoint,
 )
 from meshproof.model.plan import Cni, Encapsulation
-from meshproof.probes.observers import observe
 from meshproof.probes.observers.cilium.addressing import read_blocks, read_pools
 from meshproof.probes.observers.cilium.api import (
     AgentPod,
@@ -50,6 +49,7 @@ from meshproof.probes.observers.control_plane.global_service import (
     delete_global_service,
     probe_global_service,
 )
+from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.policy.remote_endpoints import read_identities
 from meshproof.probes.observers.tls.handshakes import self_signed_credential
 from meshproof.probes.runtime import deploy

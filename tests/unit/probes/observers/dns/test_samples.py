@@ -9,14 +9,17 @@ import dns.message
 import dns.rcode
 import pytest
 
-from meshproof.analysis.dns.config import judge_upstreams
-from meshproof.analysis.dns.resolution import judge_local_and_external_names, judge_nxdomain
 from meshproof.analysis.reachability.service_samples import check_samples
 from meshproof.model.facts import COCKROACHDB, Gap, SampleKind, ServiceSample
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import service_samples
 from meshproof.probes.observers.dns.resolution import list_dns, service_paths
 from meshproof.probes.observers.service_samples import ServicePath, sample_paths
+from meshproof.suites.dns.test_config import test_upstreams_respond
+from meshproof.suites.dns.test_resolution import (
+    test_local_and_external_names_resolve,
+    test_nonexistent_names_return_nxdomain,
+)
 from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import perfect_dns
 from tests.unit.probes.agent.test_dns import serving
@@ -87,20 +90,24 @@ def samples_of(kind, target, *rounds, zone=""):
 @pytest.mark.parametrize(
     ("judge", "samples", "subjects"),
     [
-        (judge_local_and_external_names, samples_of(RESOLVER, "r", CLEAN, DEAD, LOSSY), [f"{HERE}/n1", f"{HERE}/n2"]),
-        (judge_local_and_external_names, samples_of(RESOLVER, "r", LOSSY, LOSSY), [f"{HERE}: r"]),
-        (judge_local_and_external_names, samples_of(SERVER, "a", DEAD, CLEAN), [f"{HERE}/n0"]),
         (
-            judge_local_and_external_names,
+            test_local_and_external_names_resolve,
+            samples_of(RESOLVER, "r", CLEAN, DEAD, LOSSY),
+            [f"{HERE}/n1", f"{HERE}/n2"],
+        ),
+        (test_local_and_external_names_resolve, samples_of(RESOLVER, "r", LOSSY, LOSSY), [f"{HERE}: r"]),
+        (test_local_and_external_names_resolve, samples_of(SERVER, "a", DEAD, CLEAN), [f"{HERE}/n0"]),
+        (
+            test_local_and_external_names_resolve,
             samples_of(RESOLVER, "r", LOSSY, CLEAN) + samples_of(SERVER, "a", LOSSY, LOSSY),
             [f"{HERE}: a"],
         ),
         (
-            judge_nxdomain,
+            test_nonexistent_names_return_nxdomain,
             samples_of(SERVER, "a", CLEAN, CLEAN, zone=THERE) + samples_of(SERVER, "b", DEAD, DEAD, zone=THERE),
             [f"{HERE}: b"],
         ),
-        (judge_upstreams, samples_of(UPSTREAM, "u", CLEAN, DEAD, zone=THERE), [f"{HERE}/n1"]),
+        (test_upstreams_respond, samples_of(UPSTREAM, "u", CLEAN, DEAD, zone=THERE), [f"{HERE}/n1"]),
     ],
 )
 def test_names_the_node_or_the_replica(judge, samples, subjects):
@@ -117,11 +124,13 @@ def test_names_the_node_or_the_replica(judge, samples, subjects):
     ],
 )
 def test_unconfirmed_failures_are_remarks(samples, remark):
-    verdict = judge_local_and_external_names(LAB.plan, replace(perfect_dns(LAB), samples=tuple(samples)))
+    verdict = test_local_and_external_names_resolve(LAB.plan, replace(perfect_dns(LAB), samples=tuple(samples)))
     assert (verdict.outcome, remark in verdict.warnings[0]) == (Outcome.MET, True)
 
 
-@pytest.mark.parametrize("judge", [judge_local_and_external_names, judge_nxdomain, judge_upstreams])
+@pytest.mark.parametrize(
+    "judge", [test_local_and_external_names_resolve, test_nonexistent_names_return_nxdomain, test_upstreams_respond]
+)
 def test_a_node_without_samples_is_not_met(judge):
     gap = Gap(HERE, "samples from node n1", "the pod is gone", ("samples",))
     assert judge(LAB.plan, replace(perfect_dns(LAB), gaps=(gap,))).outcome is Outcome.INCONCLUSIVE

@@ -9,8 +9,6 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.analysis.policy.judges.admission import judge_admission
-from meshproof.analysis.policy.judges.denied import judge_undeclared_ingress
 from meshproof.kube.errors import ApiError
 from meshproof.model.facts import FlowTrial, PeerKind, Policies, PolicyObject, PolicyService, ProbeMode, ProbeOutcome
 from meshproof.model.fleet import Capability
@@ -28,6 +26,8 @@ from meshproof.probes.observers.policy.remote_endpoints import read_network_sets
 from meshproof.probes.observers.policy.spoofing import SPOOFING_DISABLED
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
+from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
 
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CRD = "/apis/crd.projectcalico.org/v1"
@@ -160,7 +160,7 @@ def test_dry_runs_staged_policies(make_mesh, make_cluster, api_objects):
     cluster.update = lambda path, body, **query: body
     facts = observe_policies(make_mesh(cluster), EMPTY)
     assert "StagedNetworkPolicy" in {item.kind for item in facts.objects}
-    assert judge_admission(facts).outcome is Outcome.MET
+    assert test_policies_pass_dry_run(facts).outcome is Outcome.MET
 
 
 def test_detects_field_pruned_from_last_applied(make_mesh, make_cluster):
@@ -325,7 +325,7 @@ def test_spoofs_from_each_region(loopback_mesh):
     assert [facts.participants[trial.source].kind for trial in spoofed] == [PeerKind.NO_ROLE] * 2
     # Loopback drops nothing.
     assert {(trial.outcome, trial.received, trial.control) for trial in spoofed} == {(ProbeOutcome.OPEN, True, True)}
-    assert judge_undeclared_ingress(mesh.fleet.plan, Policies((), ()), facts).outcome is Outcome.VIOLATED
+    assert test_undeclared_ingress_is_denied(mesh.fleet.plan, Policies((), ()), facts).outcome is Outcome.VIOLATED
     added = [container["securityContext"]["capabilities"].get("add") for container in containers(mesh)]
     assert added.count(["NET_RAW"]) == 2
 

@@ -3,10 +3,10 @@
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
-from meshproof.analysis.reachability.database_paths import judge_database_routes
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.reachability import database
+from meshproof.suites.reachability.test_database_paths import test_kernel_selects_route_to_database
 from tests.topologies import aws_calico
 
 NODES = {("east", "a"): IPv4Address("10.0.0.2"), ("west", "b"): IPv4Address("10.1.0.2")}
@@ -31,4 +31,4 @@ def test_host_network_database_is_not_compared_with_pods(monkeypatch):
     monkeypatch.setattr(database, "PairProber", lambda *_: prober)
     monkeypatch.setattr(database, "_members", lambda *_: members)
     routes = database.observe_database_routes(Mock(fleet=Mock(plan=aws_calico("lab").plan)), Mock())
-    assert judge_database_routes(routes).outcome is Outcome.MET
+    assert test_kernel_selects_route_to_database(routes).outcome is Outcome.MET

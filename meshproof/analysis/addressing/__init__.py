@@ -1,1 +1,0 @@
-"""NET-ADDR: judges for the VPC, pod and service CIDRs and for IPAM blocks."""

@@ -1,0 +1,83 @@
+"""Interpret the state of CNI agents, their datastores and multi-cluster Services."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from meshproof.model.facts import Federation, Node, RemoteCluster
+from meshproof.model.facts.findings import node_gap
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding
+
+NEEDS_CONTROLLER = "needs the federated services controller: no cluster populates the backends of the test Service"
+
+ETCD_ROLE = "node-role.kubernetes.io/etcd"
+
+FLANNEL_ANNOTATION = "flannel.alpha.coreos.com/"
+K3S_ARGUMENTS = "k3s.io/node-args"
+"""The annotation that holds a k3s node's command-line arguments as JSON."""
+
+K3S_REQUIRED = (
+    (re.compile(r'--flannel-backend(=|", ?")none"'), "Flannel is enabled", "--flannel-backend=none"),
+    (
+        re.compile(r'--disable-network-policy(=true)?"(?!, ?"false")'),
+        "the k3s policy controller is enabled",
+        "--disable-network-policy",
+    ),
+)
+
+# Likely causes by substring of an etcd client or Go network error, most specific first.
+_CAUSES = (
+    (
+        "client certificate",
+        "the client certificate is missing, has expired or is from a CA that the datastore distrusts",
+    ),
+    ("x509", "the server certificate is from an untrusted CA or lacks the SAN"),
+    ("certificate", "the server or client certificate was rejected: see MESH-CP-006 and MESH-CP-007"),
+    ("authentication handshake", "the TLS handshake failed: see MESH-CP-006 and MESH-CP-007"),
+    ("permission denied", "the remote user lacks its role in the datastore"),
+    ("connection refused", "the datastore is down or listens on another port"),
+    ("no such host", "the datastore's host name has no hostAliases entry or DNS record"),
+    ("i/o timeout", "packets to the datastore's port are dropped"),
+    ("deadline exceeded", "the datastore is down, or packets to it are dropped"),
+    ("quorum check failed", "an established connection was lost: the datastore is down or unreachable"),
+    ("initial connection", "never connected: check the datastore's address, port, certificate and pod"),
+)
+
+
+def ready_remotes(remotes: Iterable[RemoteCluster], region: str, node: str) -> frozenset[str]:
+    """Return the remote clusters that are ready on the node's agent, or cluster-wide if agents report none."""
+    links = [link for link in remotes if link.region == region]
+    by_agents = any(link.node for link in links)
+    return frozenset(link.remote for link in links if link.ready and link.node == (node if by_agents else None))
+
+
+def supports_global_services(federation: Federation) -> bool:
+    """Return whether any cluster populates global Services; Calico Enterprise's controller is optional."""
+    return any(trial.known for trial in federation.balance) or not federation.balance
+
+
+def cilium_kubectl(plan: Plan) -> str:
+    """Return the start of a kubectl command for Cilium's namespace."""
+    return f"kubectl -n {plan.cni_namespace or 'kube-system'}"
+
+
+def disconnection_cause(message: str) -> str | None:
+    """Return the likely cause of a connection error, or None if the message is not recognized."""
+    return next((cause for needle, cause in _CAUSES if needle in message), None)
+
+
+CANNOT_RECONNECT = "reported as connected, but a new connection fails"
+
+
+def describe_health_age(federation: Federation) -> str:
+    """State how old the successful cilium-health probes are."""
+    age = federation.health_age
+    return "probes of unknown age" if age is None else f"probes up to {age:.0f} s old"
+
+
+def agent_gaps(nodes: list[Node], observed: set[NodeKey], what: str, federation: Federation) -> list[Finding]:
+    """Return a gap for each node whose agent is not in `observed`."""
+    return [node_gap(node, what, federation.gaps) for node in nodes if (node.region, node.name) not in observed]

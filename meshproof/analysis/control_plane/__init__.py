@@ -1,1 +1,0 @@
-"""MESH-CP: judges for CNI components, Calico federation and Cilium Cluster Mesh."""

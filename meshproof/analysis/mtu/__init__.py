@@ -1,1 +1,0 @@
-"""NET-MTU: judges for path MTU and tunnel encapsulation."""

@@ -1,1 +1,0 @@
-"""SEC-TLS: judges for the database's certificates, keys and client authentication."""

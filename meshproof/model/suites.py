@@ -1,0 +1,63 @@
+"""The folders that hold requirements and checks: the built-in suites, and those that `--suite` adds."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
+from pathlib import Path
+from types import ModuleType
+
+SUITES = Path(__file__).parents[1] / "suites"
+PACKAGE = "meshproof.suites"
+
+_added: dict[str, Path] = {}
+
+
+class SuiteError(ValueError):
+    """A suite cannot be added or imported."""
+
+
+def add_suite(folder: Path) -> None:
+    """Add a folder shaped like suites/AREA for the rest of this process, as the package `meshproof.suites.NAME`.
+
+    Raises:
+        SuiteError: it has no requirements.yaml, or its name is taken or has a dot.
+    """
+    folder = folder.resolve()
+    if _added.get(folder.name) == folder:
+        return
+    if not (folder / "requirements.yaml").is_file():
+        raise SuiteError(f"{folder}: expected a folder with requirements.yaml and test_*.py")
+    if folder.name in _added or (SUITES / folder.name).exists() or "." in folder.name:
+        raise SuiteError(f"{folder}: expected a name without a dot that no other suite has; rename the folder")
+    spec = ModuleSpec(f"{PACKAGE}.{folder.name}", None, is_package=True)
+    spec.submodule_search_locations = [str(folder)]
+    sys.modules[spec.name] = module_from_spec(spec)
+    _added[folder.name] = folder
+
+
+def added_suites() -> tuple[Path, ...]:
+    """Return the absolute paths of the added suites."""
+    return tuple(_added.values())
+
+
+def is_suite(folder: Path) -> bool:
+    """Return whether a folder is a built-in or added suite."""
+    return folder.resolve() in _added.values() or folder.resolve().parent == SUITES.resolve()
+
+
+def import_suite_module(path: Path) -> ModuleType:
+    """Import a file of a suite. Raises SuiteError, with the file and the error, if that fails."""
+    try:
+        return import_module(f"{PACKAGE}.{path.parent.resolve().name}.{path.stem}")
+    except Exception as error:
+        raise SuiteError(f"{path}: cannot be imported: {type(error).__name__}: {error}") from error
+
+
+def suite_modules(pattern: str) -> Iterator[ModuleType]:
+    """Import the files of all suites that match a glob pattern. Raises SuiteError."""
+    for folder in (*sorted(SUITES.glob("*/")), *added_suites()):
+        yield from map(import_suite_module, sorted(folder.glob(pattern)))

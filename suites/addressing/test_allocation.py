@@ -1,0 +1,533 @@
+"""A substring of every DNS zone that holds Kubernetes Services."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from ipaddress import IPv4Network
+from itertools import combinations
+
+from meshproof import requirement
+from meshproof.analysis.dns.zones import cluster_domain_of
+from meshproof.model.cidr import covers, find_overlaps, overlaps
+from meshproof.model.facts import (
+    Addressing,
+    AddressPool,
+    CloudNetworks,
+    CloudVpc,
+    Inventory,
+    IpamBlock,
+    MeshConfiguration,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import Encapsulation, Plan, RegionPlan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+DNS_SERVICE = ("kube-system", "kube-dns")
+"""(namespace, name) of the cluster DNS Service."""
+
+
+@requirement("NET-ADDR-001")
+def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that the VPC CIDRs are disjoint (NET-ADDR-001)."""
+    if plan.underlay.global_vpc:
+        return not_applicable("the VPC CIDRs do not overlap", "all regions share one VPC (underlay.global_vpc)")
+    # Behind transit gateways, VPCs may reuse a secondary CIDR that no cluster uses.
+    used = plan.underlay_cidrs + plan.pod_cidrs
+    cidrs = [
+        (cidr, vpc.region)
+        for vpc in networks.networks
+        for cidr in vpc.cidrs
+        if cidr == vpc.cidr or overlaps(used, cidr)
+    ]
+    return conclude(
+        expected=f"the VPC CIDRs of the {len(plan.regions)} regions do not overlap",
+        examined=len(list(combinations({region for _, region in cidrs}, 2))),
+        what="VPC pairs",
+        measured=format_groups((vpc.region, vpc.cidr) for vpc in networks.networks),
+        violations=[
+            Finding(
+                f"the VPCs of {region} and {other}",
+                "disjoint CIDRs",
+                f"{cidr} and {nested} overlap",
+                "VPC peering cannot route between overlapping CIDRs",
+            )
+            for (cidr, region), (nested, other) in find_overlaps(cidrs)
+            if region != other
+        ],
+        gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
+    )
+
+
+@requirement("NET-ADDR-002")
+def test_subnets_are_in_vpc_cidr(plan: Plan, networks: CloudNetworks) -> Verdict:
+    """Verify that each VPC has the planned node subnet and contains all its subnets (NET-ADDR-002)."""
+    violations: list[Finding] = []
+    warnings: list[str] = []
+    examined = 0
+    for region, vpc in _select_vpcs(plan, networks):
+        vpc_name = f"the VPC of {vpc.region}"
+        violations += (
+            Finding(vpc_name, str(cidr), format_list(vpc.cidrs)) for cidr in region.networks if cidr not in vpc.cidrs
+        )
+        violations += (
+            Finding(vpc_name, f"a node subnet in {cidr}", format_list(vpc.subnets) or "no subnets")
+            for cidr in region.node_cidrs
+            if not any(subnet.subnet_of(cidr) for subnet in vpc.subnets)
+        )
+        for subnet in vpc.subnets:
+            examined += 1
+            if not covers(vpc.cidrs, subnet):
+                subject = f"subnet {subnet} of {vpc.region}"
+                violations.append(
+                    Finding(subject, f"inside {format_list(vpc.cidrs)}", f"outside {format_list(vpc.cidrs)}")
+                )
+            elif not covers(plan.node_cidrs + plan.pod_cidrs, subnet):
+                warnings.append(f"{vpc.region} has an unplanned subnet: {subnet}")
+    return conclude(
+        expected="each VPC has a subnet in every node CIDR, and all its subnets lie inside the VPC's CIDRs",
+        examined=examined,
+        what="subnets",
+        measured=format_groups((vpc.region, subnet) for vpc in networks.networks for subnet in vpc.subnets),
+        violations=violations,
+        gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
+        warnings=warnings,
+    )
+
+
+def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPlan, CloudVpc]]:
+    """Yield one VPC per region, preferring the planned CIDR, then the node subnet. NET-UNDR-001 reports extra VPCs."""
+    for region in plan.regions:
+        vpcs = [vpc for vpc in networks.networks if vpc.region == region.name]
+        vpcs.sort(key=lambda vpc: (region.network not in vpc.cidrs, not overlaps(vpc.subnets, *region.node_cidrs)))
+        yield from ((region, vpc) for vpc in vpcs[:1])
+
+
+@requirement("NET-ADDR-003")
+def test_pod_cidrs_do_not_overlap(plan: Plan, addressing: Addressing) -> Verdict:
+    """Verify that the enabled IP pools of different clusters are disjoint (NET-ADDR-003)."""
+    pools = _enabled_pools(plan, addressing)
+    regions = {pool.region for pool in pools}
+    return conclude(
+        expected=f"the pod CIDRs of the {len(plan.regions)} clusters do not overlap",
+        examined=len(list(combinations(regions, 2))),
+        what="cluster pairs",
+        measured=format_groups((pool.region, pool.cidr) for pool in pools),
+        violations=[
+            Finding(
+                f"pool {pool.name} of {pool.region} and pool {other.name} of {other.region}",
+                "disjoint CIDRs",
+                f"{pool.cidr} and {other.cidr} overlap",
+                "both clusters can allocate the same pod IP",
+            )
+            for (_, pool), (_, other) in find_overlaps((pool.cidr, pool) for pool in pools)
+            if pool.region != other.region
+        ],
+        gaps=gap_findings(addressing.gaps) + missing_region_gaps(plan, regions, "an enabled IP pool"),
+    )
+
+
+@requirement("NET-ADDR-004")
+def test_routed_service_cidrs_do_not_overlap(plan: Plan, configuration: MeshConfiguration) -> Verdict:
+    """Verify that routed service CIDRs are disjoint, and that DNS does not rely on unrouted ones (NET-ADDR-004)."""
+    pairs = [
+        Finding(
+            f"the service CIDRs of {region} and {other}",
+            "disjoint CIDRs",
+            f"{cidr} and {nested} overlap",
+            "the same ClusterIP can refer to two Services",
+        )
+        for (cidr, region), (nested, other) in find_overlaps(_service_cidrs(plan, configuration))
+        if region != other
+    ]
+    return conclude(
+        expected=f"the routed service CIDRs of the {len(plan.regions)} clusters do not overlap"
+        if plan.services_routed
+        else "service CIDRs are not routed and may overlap; no DNS server forwards to a remote ClusterIP",
+        examined=len(list(combinations(plan.regions, 2))),
+        what="cluster pairs",
+        measured=format_groups((region, cidr) for cidr, region in _service_cidrs(plan, configuration)),
+        violations=pairs if plan.services_routed else _forwards_to_services(plan, configuration),
+        gaps=gap_findings(configuration.gaps + (() if plan.services_routed else configuration.dns_gaps))
+        + _identity_gaps(plan, configuration),
+        warnings=() if plan.services_routed else [f"{pair.subject}: {pair.observed}" for pair in pairs],
+    )
+
+
+@requirement("NET-ADDR-005")
+def test_all_cidrs_are_disjoint(plan: Plan, addressing: Addressing, configuration: MeshConfiguration) -> Verdict:
+    """Verify that the node, pod and service CIDRs of all clusters are disjoint (NET-ADDR-005)."""
+    observed = [(pool.cidr, (pool.region, "pod CIDR")) for pool in _enabled_pools(plan, addressing)]
+    cidrs = {
+        *((cidr, (region.name, "node CIDR")) for region in plan.regions for cidr in region.node_cidrs),
+        *((cidr, (region.name, "pod CIDR")) for region in plan.regions for cidr in region.pod_cidrs),
+        *((cidr, (region, "service CIDR")) for cidr, region in _service_cidrs(plan, configuration)),
+        *observed,
+    }
+    violations = []
+    for (cidr, (region, kind)), (nested, (other, other_kind)) in find_overlaps(sorted(cidrs)):
+        if (region, kind) == (other, other_kind):
+            continue
+        one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
+        if one_subnet and plan.encapsulation is Encapsulation.NONE and plan.region(region).allocates_per_pod:
+            continue  # the VPC allocates both, so they cannot collide
+        if kind == other_kind == "service CIDR" and not plan.services_routed:
+            continue
+        violations.append(
+            Finding(
+                f"the {kind} of {region} and the {other_kind} of {other}",
+                "disjoint CIDRs",
+                f"{cidr} and {nested} overlap",
+            )
+        )
+    # Clusters may share a LoadBalancer pool, and layer 2 announcement needs one inside the node subnet.
+    violations += (
+        Finding(
+            f"LoadBalancer pool {pool.name} of {pool.region} and the {kind} of {region}",
+            "disjoint CIDRs",
+            f"{pool.cidr} and {cidr} overlap",
+        )
+        for pool in addressing.pools
+        if pool.load_balancer and not pool.disabled
+        for cidr, (region, kind) in sorted(cidrs)
+        if kind == "pod CIDR" and region != pool.region and cidr.overlaps(pool.cidr)
+    )
+    return conclude(
+        expected="node, pod and service CIDRs of all clusters do not overlap",
+        examined=len(cidrs),
+        what="node, pod and service CIDRs",
+        measured=format_groups((kind, cidr) for cidr, (_, kind) in cidrs),
+        violations=violations,
+        gaps=[
+            *gap_findings([*addressing.gaps, *configuration.gaps]),
+            *missing_region_gaps(plan, (pool.region for pool in addressing.pools), "pools"),
+            *_identity_gaps(plan, configuration),
+        ],
+    )
+
+
+@requirement("NET-ADDR-006")
+def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that every pod IP outside the host network lies in its cluster's pod CIDR (NET-ADDR-006)."""
+    cidrs = {region.name: region.pod_cidrs for region in plan.regions}
+    pods = [
+        (pod, pod.ip) for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in cidrs
+    ]
+    return conclude(
+        expected="every pod IP lies in its cluster's pod CIDR: "
+        + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
+        examined=len(pods),
+        what="pod IPs",
+        measured=format_groups((pod.region, address) for pod, address in pods),
+        violations=[
+            Finding(
+                f"pod {pod.namespace}/{pod.name} in {pod.region}, on {pod.node}",
+                f"an IP address in {format_list(cidrs[pod.region])}",
+                str(address),
+                _describe_containing_cidr(plan, IPv4Network(address))
+                or "the pod predates the CNI or uses another IP pool",
+            )
+            for pod, address in pods
+            if not covers(cidrs[pod.region], address)
+        ],
+        gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, (pod.region for pod in inventory.pods), "pods"),
+    )
+
+
+@requirement("NET-ADDR-007")
+def test_cluster_ips_are_in_service_cidr(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that ClusterIPs lie in the service CIDR and that kube-dns has the planned one (NET-ADDR-007)."""
+    violations: list[Finding] = []
+    services = [service for service in inventory.services if service.cluster_ip is not None]
+    for region in plan.regions:
+        local = [service for service in services if service.region == region.name]
+        violations += [
+            Finding(
+                f"service {service.namespace}/{service.name} in {region.name}",
+                f"a ClusterIP in {region.service_cidr}",
+                str(service.cluster_ip),
+            )
+            for service in local
+            if service.cluster_ip not in region.service_cidr
+        ]
+        dns = [service.cluster_ip for service in local if (service.namespace, service.name) == DNS_SERVICE]
+        # RKE2, OpenShift and the CoreDNS chart give the Service other names.
+        candidates = dns or [service.cluster_ip for service in local if service.namespace == plan.dns.namespace]
+        if local and region.dns_address not in candidates:
+            violations.append(
+                Finding(
+                    f"service {'/'.join(DNS_SERVICE)} in {region.name}",
+                    f"the planned ClusterIP {region.dns_address}",
+                    str(dns[0]) if dns else "Service not found",
+                    "DNS servers of the other clusters forward to the planned address",
+                )
+            )
+    return conclude(
+        expected="every ClusterIP lies in its cluster's service CIDR, with kube-dns at "
+        + format_list((region.dns_address for region in plan.regions), limit=8),
+        examined=len(services),
+        what="ClusterIPs",
+        measured=format_groups((service.region, service.cluster_ip) for service in services),
+        violations=violations,
+        gaps=gap_findings(inventory.gaps)
+        + missing_region_gaps(plan, (service.region for service in services), "services"),
+    )
+
+
+@requirement("NET-ADDR-008")
+def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that every InternalIP lies in its region's node subnet (NET-ADDR-008)."""
+    cidrs = {region.name: region.node_cidrs for region in plan.regions}
+    nodes = [node for node in inventory.nodes if node.region in cidrs]
+    return conclude(
+        expected="every node's InternalIP lies in its region's node subnet: "
+        + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
+        examined=len(nodes),
+        what="node InternalIPs",
+        measured=format_groups((node.region, node.internal_ip) for node in nodes),
+        violations=[
+            Finding(
+                f"node {qualify_name((node.region, node.name))}",
+                f"an InternalIP in {format_list(cidrs[node.region])}",
+                str(node.internal_ip or "no InternalIP"),
+                _describe_containing_cidr(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
+            )
+            for node in nodes
+            if not covers(cidrs[node.region], node.internal_ip)
+        ],
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
+    )
+
+
+@requirement("NET-ADDR-009")
+def test_blocks_are_in_pod_cidr(plan: Plan, addressing: Addressing) -> Verdict:
+    """Verify that every IPAM block lies in its cluster's pod CIDR (NET-ADDR-009)."""
+    cidrs = {region.name: region.pod_cidrs for region in plan.regions}
+    blocks = [block for block in addressing.blocks if block.region in cidrs]
+    return conclude(
+        expected="every IPAM block lies in its own cluster's pod CIDR",
+        examined=len(blocks),
+        what="IPAM blocks",
+        measured=format_groups((block.region, block.cidr) for block in blocks),
+        violations=[
+            Finding(
+                f"block {block.cidr} of {_block_owner(block)}",
+                f"inside {format_list(cidrs[block.region])}",
+                _describe_containing_cidr(plan, block.cidr) or "outside all planned CIDRs",
+                "the IP pool for a remote CIDR is not disabled"
+                if _describe_containing_cidr(plan, block.cidr)
+                else None,
+            )
+            for block in blocks
+            if not covers(cidrs[block.region], block.cidr)
+        ],
+        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
+    )
+
+
+@requirement("NET-ADDR-010")
+def test_blocks_have_one_owner(plan: Plan, addressing: Addressing) -> Verdict:
+    """Verify that the IPAM blocks of different nodes are disjoint across the mesh (NET-ADDR-010)."""
+    owned = {(block.cidr, (block.region, block.node)) for block in addressing.blocks if block.node is not None}
+    owners: defaultdict[IPv4Network, set[tuple[str, str]]] = defaultdict(set)
+    for (cidr, owner), (_, other) in find_overlaps(sorted(owned)):
+        if owner != other:
+            owners[cidr] |= {owner, other}
+    return conclude(
+        expected="no IPAM block is owned by two nodes",
+        examined=len({cidr for cidr, _ in owned}),
+        what="IPAM blocks",
+        measured=format_groups((node, cidr) for cidr, (_, node) in owned),
+        violations=[
+            Finding(
+                f"block {cidr}",
+                "a single owner across all clusters",
+                f"claimed by {format_list(map(qualify_name, sorted(claimants)))}",
+                "the block is routed to one of the nodes, so pods on the other are unreachable",
+            )
+            for cidr, claimants in owners.items()
+        ],
+        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
+    )
+
+
+@requirement("NET-ADDR-011")
+def test_blocks_have_the_planned_size(plan: Plan, addressing: Addressing) -> Verdict:
+    """Verify that IPAM blocks and enabled IP pools have the planned block size (NET-ADDR-011)."""
+    valid = {region.name: region.block_sizes for region in plan.regions}
+    sizes = {name: " or /".join(map(str, lengths)) for name, lengths in valid.items()}
+    additional = {block.cidr for block in addressing.blocks if block.pool not in ("", "default")}
+    blocks = [block for block in addressing.blocks if block.region in sizes and block.cidr not in additional]
+    return conclude(
+        expected="IPAM blocks are " + format_list((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
+        examined=len(blocks),
+        what="IPAM blocks",
+        measured=format_groups((block.region, f"/{block.cidr.prefixlen}") for block in blocks),
+        violations=[
+            *(
+                Finding(f"pool {pool.name} of {pool.region}", f"blocks of /{sizes[pool.region]}", f"/{pool.block_size}")
+                for pool in _enabled_pools(plan, addressing)
+                if pool.block_size not in valid[pool.region] and pool.cidr not in additional
+            ),
+            *(
+                Finding(
+                    f"block {block.cidr} of {_block_owner(block)}",
+                    f"a /{sizes[block.region]}",
+                    f"a /{block.cidr.prefixlen}",
+                )
+                for block in blocks
+                if block.cidr.prefixlen not in valid[block.region]
+            ),
+        ],
+        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
+    )
+
+
+@requirement("NET-ADDR-012")
+def test_node_names_are_unique(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that node names are unique across clusters (NET-ADDR-012)."""
+    regions: defaultdict[str, list[str]] = defaultdict(list)
+    for node in inventory.nodes:
+        regions[node.name].append(node.region)
+    return conclude(
+        expected="node names are unique across all clusters",
+        examined=len(regions),
+        what="node names",
+        measured=format_values(regions),
+        violations=[
+            Finding(
+                f"node name {name}",
+                "one node",
+                f"used in {format_list(sorted(clusters))}",
+                "federation and monitoring cannot distinguish the nodes",
+            )
+            for name, clusters in sorted(regions.items())
+            if len(clusters) > 1
+        ],
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
+    )
+
+
+@requirement("NET-ADDR-013")
+def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
+    """Verify that every cluster has the planned number of nodes, all Ready (NET-ADDR-013)."""
+    violations: list[Finding] = []
+    for region in plan.regions:
+        nodes = [node for node in inventory.nodes if node.region == region.name]
+        if nodes and len(nodes) not in region.node_counts:
+            violations.append(
+                Finding(region.name, _planned_nodes(region), f"{pluralize(len(nodes), 'node')} registered")
+            )
+        violations += [
+            Finding(f"node {qualify_name((node.region, node.name))}", "Ready", "not Ready")
+            for node in nodes
+            if not node.ready
+        ]
+    return conclude(
+        expected="the planned nodes are registered and Ready: "
+        + format_list((f"{_planned_nodes(region)} in {region.name}" for region in plan.regions), limit=8),
+        examined=len(inventory.nodes),
+        what="nodes",
+        measured=format_counts((node.region for node in inventory.nodes if node.ready), "Ready in"),
+        warnings=[
+            f"not verified ({format_list(reasons)}): {format_list(map(qualify_name, sorted(names)))}"
+            for names, reasons in group_by_location(
+                ((each.node.region, each.node.name), each.reason) for each in inventory.excluded_nodes
+            )
+        ],
+        violations=violations,
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory) + _excluded_database_nodes(inventory),
+    )
+
+
+def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:
+    return [
+        Finding(
+            f"node {qualify_name((each.node.region, each.node.name))}",
+            "to be verified",
+            f"runs a database pod, but is excluded ({each.reason})",
+        )
+        for each in inventory.excluded_nodes
+        if each.runs_database
+    ]
+
+
+def _planned_nodes(region: RegionPlan) -> str:
+    minimum = f"{region.node_count} to " if len(region.node_counts) > 1 else ""
+    return minimum + pluralize(region.node_counts[-1], "node")
+
+
+def _enabled_pools(plan: Plan, addressing: Addressing) -> list[AddressPool]:
+    planned = {region.name for region in plan.regions}
+    return [pool for pool in addressing.pools if pool.allocates_to_pods and pool.region in planned]
+
+
+def _service_cidrs(plan: Plan, configuration: MeshConfiguration) -> list[tuple[IPv4Network, str]]:
+    """Return the distinct (CIDR, region) pairs, planned or advertised."""
+    return sorted(
+        {
+            *((region.service_cidr, region.name) for region in plan.regions),
+            *(
+                (cidr, identity.region)
+                for identity in configuration.identities
+                for cidr in identity.advertised_service_cidrs
+            ),
+        }
+    )
+
+
+def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
+    """Return a finding for each DNS forwarding target in a remote service CIDR.
+
+    An address that is also in the local service CIDR counts as remote only for Service zones, which a cluster never
+    forwards to itself.
+    """
+    service_cidrs = {region.name: region.service_cidr for region in plan.regions}
+    return [
+        Finding(
+            f"cluster {forward.region}: DNS zone {forward.zone}",
+            "a target that is reachable across clusters, such as a NodePort",
+            f"forwarded to {address}:{port}, in the service CIDR of {format_list(sorted(remotes))}",
+            "service CIDRs are not routed, so a ClusterIP is unreachable from other clusters",
+            Layer.DNS,
+        )
+        for forward in configuration.dns_forwards
+        if forward.region in service_cidrs
+        for address, port in forward.targets
+        if (remotes := [r.name for r in plan.others(forward.region) if address in r.service_cidr])
+        and (address not in service_cidrs[forward.region] or cluster_domain_of(plan, forward.zone))
+    ]
+
+
+def _describe_containing_cidr(plan: Plan, prefix: IPv4Network) -> str | None:
+    """Describe the planned CIDR that contains the prefix; None if there is none."""
+    for region in plan.regions:
+        for kind, cidrs in (("pod", region.pod_cidrs), ("node", region.node_cidrs), ("service", [region.service_cidr])):
+            for cidr in filter(prefix.subnet_of, cidrs):
+                return f"{prefix} is in the {kind} CIDR {cidr} of {region.name}"
+    return None
+
+
+def _block_owner(block: IpamBlock) -> str:
+    return f"{block.region}, owned by {block.node or 'no node'}"
+
+
+def _vpc_gaps(plan: Plan, networks: CloudNetworks) -> list[Finding]:
+    return missing_region_gaps(plan, (vpc.region for vpc in networks.networks), "its VPC")
+
+
+def _block_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:
+    return missing_region_gaps(plan, (block.region for block in addressing.blocks), "IPAM blocks")
+
+
+def _identity_gaps(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
+    return missing_region_gaps(
+        plan, (identity.region for identity in configuration.identities), "advertised service CIDRs"
+    )
+
+
+def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    return missing_region_gaps(plan, (node.region for node in inventory.nodes), "nodes")

@@ -1,0 +1,150 @@
+"""Verify baseline connectivity and policy propagation to relabelled or recreated pods (NET-POL-001, 015)."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+
+from meshproof import requirement
+from meshproof.analysis.policy.judges.flows import (
+    check_allowed,
+    flow_subject,
+    format_flows,
+    group_by_peers,
+    inconclusive_finding,
+    not_denied_finding,
+    observed_flows,
+    probe_gaps,
+    split_representative,
+    unprobed_findings,
+    unused_test_pods,
+    working_paths,
+)
+from meshproof.analysis.policy.judges.intent import intent_of, is_intended
+from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow
+from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.model.facts import (
+    Enforcement,
+    PeerKind,
+    Policies,
+    ProbeMode,
+)
+from meshproof.model.formatting import format_list
+from meshproof.model.measurements import format_counts
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
+
+BEFORE = "before"
+"""Prefix of `FlowTrial.detail` for probes sent before the pod was labelled."""
+
+
+@requirement("NET-POL-001", needs=["policy"])
+def test_pods_without_a_role_connect(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+    """Verify that pods without a role reach each other across clusters (NET-POL-001)."""
+    return check_allowed(
+        plan,
+        policies,
+        enforcement,
+        [
+            flow
+            for flow in observed_flows(enforcement)
+            if flow.direct
+            and flow.cross_region
+            and (flow.source.kind, flow.target.kind) == (PeerKind.NO_ROLE, PeerKind.NO_ROLE)
+        ],
+        expected="pods without a role reach each other across clusters on every probed port",
+        key=lambda flow: (flow.source.region, flow.target.region),
+        required={
+            (a.name, b.name): f"pods of {a.name} without a role -> pods of {b.name} without a role"
+            for a, b in plan.ordered_pairs()
+        },
+        what="cross-cluster probes between pods without a role",
+    )
+
+
+@requirement("NET-POL-015", needs=["policy"])
+def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+    """Verify that policy applies to new connections to a relabelled or recreated pod (NET-POL-015)."""
+    intent, predictor = intent_of(plan), PolicyPredictor(plan, policies, enforcement.participants)
+    expected = "policy applies to new connections to a pod that is labelled later or recreated"
+    unused = {gap.region: gap.error for gap in unused_test_pods(enforcement)}
+    if len(unused) == len(plan.regions):
+        reason = (
+            f"needs a policy that also selects test pods, because real pods are not relabelled: {min(unused.values())}"
+        )
+        return not_tested(expected, reason, opt_in=True)
+    flows = [
+        flow
+        for flow in observed_flows(enforcement)
+        if flow.trial.mode in (ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART)
+    ]
+    after, unrepresentative = split_representative((flow for flow in flows if not _before_labelling(flow)), predictor)
+    not_denied = [flow for flow in after if flow.result is FlowResult.PASSED and is_intended(intent, flow) is False]
+    paths = working_paths(enforcement)
+    blocked = [
+        flow
+        for flow in after
+        if flow.result is FlowResult.BLOCKED and is_intended(intent, flow) and paths.is_open(flow)
+    ]
+    inconclusive = [
+        flow
+        for flow in after
+        if flow.result is FlowResult.UNDECIDED
+        or (flow.result is FlowResult.BLOCKED and is_intended(intent, flow) is False and flow.uncertainty)
+        or (flow.result is FlowResult.BLOCKED and is_intended(intent, flow) and flow not in blocked)
+    ]
+    failed_controls = [flow for flow in flows if _before_labelling(flow) and flow.result is not FlowResult.PASSED]
+    required: dict[Hashable, str] = {
+        (region.name, mode): f"a pod of {region.name} {text}"
+        for region in plan.regions
+        for mode, text in (
+            (ProbeMode.LABELLED_LATER, "that is labelled later"),
+            (ProbeMode.AFTER_RESTART, "that is recreated"),
+        )
+        if region.name not in unused
+    }
+    return conclude(
+        expected=expected,
+        examined=len(after) - len(inconclusive),
+        what="new connections to relabelled or recreated test pods",
+        measured=format_counts(f"{flow.port_label} {flow.trial.outcome.value}" for flow in after),
+        violations=[
+            *(not_denied_finding(group, predictor) for group in group_by_peers(not_denied).values()),
+            *(_blocked_finding(group) for group in group_by_peers(blocked).values()),
+        ],
+        gaps=[
+            *probe_gaps(enforcement, "participants", "trials", "changes"),
+            *unrepresentative,
+            *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
+            *(_failed_control_finding(group) for group in group_by_peers(failed_controls).values()),
+            *unprobed_findings(required, {(flow.target.region, flow.trial.mode) for flow in flows}),
+        ],
+        warnings=(
+            *_established_warnings(enforcement),
+            *(f"not tested in {name}: {why}" for name, why in unused.items()),
+        ),
+    )
+
+
+def _before_labelling(flow: ObservedFlow) -> bool:
+    return flow.trial.mode is ProbeMode.LABELLED_LATER and flow.trial.detail.startswith(BEFORE)
+
+
+def _blocked_finding(group: list[ObservedFlow]) -> Finding:
+    cause = "the CNI agent has not processed the pod change"
+    return Finding(
+        flow_subject(group[0]), f"{format_flows(group)} to be allowed", f"{format_flows(group)} blocked", cause
+    )
+
+
+def _failed_control_finding(group: list[ObservedFlow]) -> Finding:
+    expected = f"{format_flows(group)} to be allowed before the pod is labelled (control)"
+    return Finding(flow_subject(group[0]), expected, f"{format_flows(group)} did not pass before the pod was labelled")
+
+
+def _established_warnings(enforcement: Enforcement) -> Iterator[str]:
+    """Report on established connections. They are not judged, since conntrack may keep them open."""
+    flows = [flow for flow in observed_flows(enforcement) if flow.trial.mode is ProbeMode.ESTABLISHED]
+    for result, text in ((FlowResult.PASSED, "stayed open"), (FlowResult.BLOCKED, "stalled")):
+        if group := [flow for flow in flows if flow.result is result]:
+            regions = format_list(dict.fromkeys(f"{flow.target.region}" for flow in group))
+            yield f"established connections to pods of {regions} {text} under the new policy ({len(group)} tested)"

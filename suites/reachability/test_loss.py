@@ -1,0 +1,151 @@
+"""Judge packet loss and flows that fail by their path (NET-POD-015, NET-POD-016)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+
+from meshproof import requirement
+from meshproof.analysis.reachability.localization import Cells, Place, count_cells, localize, localize_connections
+from meshproof.analysis.reachability.node_pairs import group_by_regions, in_underlay, path_layer, unanswered
+from meshproof.model.facts import (
+    LossSample,
+    NodePair,
+    PacketLoss,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.statistics import upper_bound
+from meshproof.model.verdict import Finding, Verdict, conclude
+
+CONFIDENCE = 0.99
+ECMP_PATHS = 16
+
+_Localizer = Callable[[Cells, float], list[Place]]
+_KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localizer, str], ...] = (
+    (
+        "TCP segments",
+        lambda each: (each.lost_segments, each.segments),
+        1,
+        localize,
+        "a faulty or saturated link, a policer, or a filter that drops at random",
+    ),
+    (
+        "TCP handshakes",
+        lambda each: (each.delayed, each.delivered),
+        2,
+        localize_connections,
+        "loss on the return path, a full conntrack table, or a limit on new connections",
+    ),
+    (
+        "UDP echoes",
+        lambda each: (each.lost_datagrams, each.datagrams) if each.lost_datagrams < each.datagrams else (0, 0),
+        2,
+        partial(localize, directed=False),
+        "a policer or filter for UDP, which also affects DNS",
+    ),
+)
+"""What was lost, its (losses, trials) in a sample, the packets of a trial, its localization, and the likely cause."""
+
+
+@requirement("NET-POD-015")
+def test_loss_within_budget(plan: Plan, loss: PacketLoss) -> Verdict:
+    """Verify that no node, link or direction loses significantly more than the budget (NET-POD-015)."""
+    budget = plan.budgets.loss
+    violations: list[Finding] = []
+    explained: set[frozenset[tuple[str, str]]] = set()
+    gaps = gap_findings(loss.gaps) + _unanswered(plan, loss)
+    # A bad ECMP path also loses datagrams; NET-POD-016 reports it.
+    by_flow = _links_with_stuck_flows(loss)
+    for what, count, packets, find_places, cause in _KINDS:
+        cells = count_cells((sample.pair, *count(sample)) for sample in loss.samples)
+        # One-way loss comes first, and also accounts for the round trips of both directions.
+        pods = {pair: cell for pair, cell in _pods(cells).items() if _ends(pair) not in explained}
+        pods = {pair: cell for pair, cell in pods.items() if packets == 1 or _ends(pair) not in by_flow}
+        for place in find_places(pods, packets * budget):
+            observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
+            layer = path_layer(in_underlay(place, cells, packets * budget))
+            violations.append(Finding(place.name, f"at most {budget:.2%} in each direction", observed, cause, layer))
+            explained.update(map(_ends, place.pairs))
+    segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
+    figures = []
+    for name, counts in group_by_regions(segments.items()).items():
+        lost, sent = map(sum, zip(*counts, strict=True))
+        figures.append(f"{name}: {lost} of {sent} lost, below {upper_bound(lost, sent, CONFIDENCE):.2%}")
+        if lost > budget * sent and not violations:
+            gaps.append(Finding(name, "a significant result", f"{lost} of {sent} segments lost, close to the budget"))
+    return conclude(
+        expected=f"no node, link or direction loses more than {budget:.2%} of the packets between pods",
+        examined=len(segments),
+        what="node pairs",
+        measured=f"at {CONFIDENCE:.0%} confidence, {'; '.join(figures)}",
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+@requirement("NET-POD-016")
+def test_every_source_port_works(plan: Plan, loss: PacketLoss) -> Verdict:
+    """Verify that no flow keeps failing while others between the same pods work (NET-POD-016)."""
+    flows, stuck = (Counter[frozenset[tuple[str, str]]]() for _ in range(2))
+    samples = [sample for sample in loss.samples if sample.delivered and not sample.pair.on_host]
+    for sample in samples:
+        flows[_ends(sample.pair)] += sample.flows
+        stuck[_ends(sample.pair)] += len(sample.stuck)
+    bad = _links_with_stuck_flows(loss)
+    hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
+    violations = []
+    for place in localize({sample.pair: (_ends(sample.pair) in bad, 1) for sample in samples}, directed=False):
+        links, pairs = set(map(_ends, place.pairs)), set(place.pairs)
+        example = next(sample for sample in samples if sample.pair in pairs and sample.stuck)
+        violations.append(
+            Finding(
+                place.name,
+                "every flow to be delivered",
+                f"{sum(stuck[ends] for ends in links)} of {sum(flows[ends] for ends in links)} flows kept failing, "
+                f"such as from {example.pair.source[1]} port {example.stuck[0]} to {example.pair.target[1]}",
+                "one member of an ECMP group or link aggregation drops its flows",
+                path_layer(in_underlay(place, hosts, 0)),
+            )
+        )
+    # A flow that the kernel moves to another path is only delayed by a dead one.
+    moved = {each.pair: (not each.held and each.delayed > 0, 1) for each in samples}
+    has_outer_port = plan.encapsulation not in (Encapsulation.NONE, Encapsulation.IPIP)
+    unheld = [
+        Finding(place.name, "flows that keep their path", "flows were delayed, and Linux before 5.18 then moves them")
+        for place in localize(moved if has_outer_port else {})
+    ]
+    fewest = min(flows.values(), default=0)
+    return conclude(
+        expected="TCP between two pods works on every path",
+        examined=len(flows),
+        what="node pairs",
+        measured=f"at least {fewest} flows each, which find one bad path in {ECMP_PATHS} with a probability of "
+        f"{1 - (1 - 1 / ECMP_PATHS) ** fewest:.1%}",
+        violations=violations,
+        gaps=gap_findings(loss.gaps) + _unanswered(plan, loss) + unheld,
+    )
+
+
+def _links_with_stuck_flows(loss: PacketLoss) -> set[frozenset[tuple[str, str]]]:
+    """Return the links between pods that violate NET-POD-016. Random loss delays far more flows than it stops."""
+    stuck, delayed = (Counter[frozenset[tuple[str, str]]]() for _ in range(2))
+    for sample in loss.samples:
+        if sample.delivered and not sample.pair.on_host:
+            stuck[_ends(sample.pair)] += len(sample.stuck)
+            delayed[_ends(sample.pair)] += sample.delayed
+    return {ends for ends, count in stuck.items() if count > max(1, delayed[ends])}
+
+
+def _ends(pair: NodePair) -> frozenset[tuple[str, str]]:
+    return frozenset((pair.source, pair.target))
+
+
+def _pods(cells: Cells) -> Cells:
+    return {pair: cell for pair, cell in cells.items() if not pair.on_host}
+
+
+def _unanswered(plan: Plan, loss: PacketLoss) -> list[Finding]:
+    delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
+    return unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")

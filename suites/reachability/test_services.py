@@ -1,0 +1,149 @@
+"""Judge the reachability of ClusterIP Services across clusters (NET-POD-008)."""
+
+from __future__ import annotations
+
+from meshproof import requirement
+from meshproof.model.cidr import find_overlaps
+from meshproof.model.facts import (
+    Paths,
+    ProbeOutcome,
+)
+from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
+from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps
+from meshproof.model.measurements import format_groups
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_tested
+
+
+@requirement("NET-POD-008")
+def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
+    """Verify that kube-dns ClusterIPs work across clusters if routed, and stay local otherwise (NET-POD-008)."""
+    if not plan.services_routed:
+        verdict = _judge_unrouted_services(plan, paths)
+        if verdict.outcome is Outcome.INCONCLUSIVE and _is_unattributable(plan, paths):
+            reason = "kube-dns with overlapping service CIDRs is not supported: no record identifies the cluster"
+            return not_tested(verdict.expected, reason, opt_in=True)
+        return verdict
+    expected = "pods reach the kube-dns ClusterIP of every other cluster, over TCP and UDP"
+    conclusive = [probe for probe in paths.services if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
+    probed = {(probe.source.region, probe.target_region) for probe in paths.services}
+    failed = {
+        (
+            describe_endpoint(probe.source),
+            (
+                f"{probe.target_region} ({probe.address}:53)",
+                f"{OUTCOME_TEXT[probe.outcome]} over {probe.protocol.value.upper()}",
+            ),
+        ): probe.detail
+        for probe in conclusive
+        if probe.outcome is not ProbeOutcome.OPEN
+    }
+    return conclude(
+        expected=expected,
+        examined=len(conclusive),
+        what="queries to kube-dns ClusterIPs",
+        measured=format_groups(
+            (probe.address, f"{probe.protocol.value} {probe.outcome.value}") for probe in conclusive
+        ),
+        violations=[
+            Finding(
+                f"{format_list(sorted(sources))} -> kube-dns of {target}",
+                "a DNS response",
+                problem,
+                "no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",
+            )
+            for sources, failures in group_by_location(failed)
+            for target, problem in failures
+        ]
+        + [
+            Finding(
+                f"{describe_endpoint(probe.source)} -> kube-dns of {probe.target_region} ({probe.address}:53)",
+                f"a response from {probe.target_region}",
+                f"answered by the DNS of {probe.answered_by}",
+                "the ClusterIP is routed or translated to another cluster",
+            )
+            for probe in conclusive
+            if probe.answered_by not in ("", probe.target_region)
+        ],
+        gaps=[
+            *gap_findings(paths.gaps, "services"),
+            *(
+                Finding(
+                    f"{describe_endpoint(probe.source)} -> kube-dns of {probe.target_region}",
+                    "a conclusive query",
+                    probe.detail,
+                )
+                for probe in paths.services
+                if probe.outcome is ProbeOutcome.INCONCLUSIVE
+            ),
+            *(
+                Finding(f"{a.name} -> kube-dns of {b.name}", "a query", "not queried")
+                for a, b in plan.ordered_pairs()
+                if (a.name, b.name) not in probed
+            ),
+        ],
+    )
+
+
+def _is_unattributable(plan: Plan, paths: Paths) -> bool:
+    """Return whether every cluster's DNS responded, but the design makes the responses indistinguishable."""
+    local = [probe for probe in paths.services if probe.source.region == probe.target_region]
+    return (
+        plan.dns.deployment == "kube-dns"
+        and bool(find_overlaps((region.service_cidr, region) for region in plan.regions))
+        and len({probe.target_region for probe in local}) == len(plan.regions)
+        and all(probe.outcome is ProbeOutcome.OPEN for probe in local)
+    )
+
+
+def _judge_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
+    cidrs = {region.name: region.service_cidr for region in plan.regions}
+    probes = [probe for probe in paths.services if probe.source.region in cidrs]
+    probed = {probe.source.region for probe in probes}
+    local = [probe for probe in probes if probe.address in cidrs[probe.source.region]]
+    conclusive = [probe for probe in local if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
+    inconclusive = {
+        (probe.source.region, probe.detail or "the responding cluster is unknown")
+        for probe in local
+        if probe.outcome is ProbeOutcome.INCONCLUSIVE
+        or (probe.outcome is ProbeOutcome.OPEN and not probe.answered_by and probe.target_region == probe.source.region)
+    }
+    failed: dict[tuple[str, tuple[str, str, str]], None] = {}
+    for probe in conclusive:
+        target = f"{probe.address}:53 over {probe.protocol.value.upper()}"
+        if probe.outcome is not ProbeOutcome.OPEN:
+            cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
+            failed[describe_endpoint(probe.source), (target, OUTCOME_TEXT[probe.outcome], cause)] = None
+        elif probe.answered_by not in ("", probe.source.region):
+            cause = "the ClusterIP is routed to another cluster"
+            failed[describe_endpoint(probe.source), (target, f"answered by the DNS of {probe.answered_by}", cause)] = (
+                None
+            )
+    warnings = {
+        f"{probe.source.region} reaches ClusterIP {probe.address} of {probe.target_region}, "
+        "although cni.services_routed is false"
+        for probe in probes
+        if probe.outcome is ProbeOutcome.OPEN
+        and probe.address not in cidrs[probe.source.region]
+        and probe.target_region != probe.source.region
+    }
+    return conclude(
+        expected="ClusterIPs in the local service CIDR are served by the local cluster",
+        examined=len(conclusive) or len(probes),
+        what="queries to kube-dns ClusterIPs",
+        measured=format_groups(((probe.source.region, probe.answered_by) for probe in conclusive), "answered by"),
+        violations=[
+            Finding(f"{format_list(sorted(sources))} -> {target}", "a response from the local DNS", observed, cause)
+            for sources, failures in group_by_location(failed)
+            for target, observed, cause in failures
+        ],
+        gaps=[
+            *gap_findings(paths.gaps, "services"),
+            *(
+                Finding(f"pods of {region}", "an attributable response", reason)
+                for region, reason in sorted(inconclusive)
+            ),
+            *missing_region_gaps(plan, probed, "a DNS response"),
+        ],
+        warnings=sorted(warnings),
+    )

@@ -1,0 +1,107 @@
+"""Verify each cluster's identifiers in the mesh: its BGP ASN, or its Cilium cluster name and id."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from meshproof import requirement
+from meshproof.model.facts import (
+    MeshConfiguration,
+    MeshIdentity,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, missing_region_gaps, qualify_name
+from meshproof.model.measurements import format_groups
+from meshproof.model.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+
+AS, NAME, ID = "AS", "cluster name", "cluster id"
+
+
+@requirement("NET-ROUTE-001")
+def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfiguration) -> Verdict:
+    """Verify that every cluster has its planned identifiers and shares only a planned ASN (NET-ROUTE-001)."""
+    if plan.bgp is BgpTopology.NONE:
+        return not_applicable("every cluster has its planned ASN", "cni.bgp is none")
+    planned = {region.name: region for region in plan.regions}
+    # A cluster can appear twice: with its agents' running values, and with those that apply after a restart.
+    identities = [identity for identity in configuration.identities if identity.region in planned]
+    observed = {identity.region for identity in identities}
+    violations: list[Finding] = []
+    clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
+    for identity in identities:
+        name = identity.region
+        expected, actual = _planned_identity(plan, planned[name]), _observed_identity(identity)
+        for kind, value in actual.items():
+            clusters_by_id[f"{kind} {value}"].add(name)
+        violations += [
+            Finding(
+                f"cluster {name}",
+                f"{kind} {value}",
+                f"{kind} {actual[kind]}" if kind in actual else f"no {kind}",
+                _mismatch_cause(planned[name], kind),
+            )
+            for kind, value in expected.items()
+            if actual.get(kind) != value
+        ]
+    for override in configuration.node_overrides:
+        cluster = planned.get(override.region)
+        if cluster and override.as_number is not None and override.as_number != cluster.as_number:
+            violations.append(
+                Finding(
+                    f"node {qualify_name((override.region, override.node))}",
+                    f"{AS} {cluster.as_number} of its cluster",
+                    f"overridden with {AS} {override.as_number}",
+                )
+            )
+    violations += [
+        Finding(
+            format_list(sorted(clusters)),
+            "distinct identifiers",
+            f"share {identity}",
+            "AS path loop detection drops the routes of the other cluster"
+            if identity.startswith(AS)
+            else "each cluster treats the other's nodes and security identities as local",
+        )
+        for identity, clusters in sorted(clusters_by_id.items())
+        if len(clusters) > 1 and any(identity != f"{AS} {planned[name].as_number}" for name in clusters)
+    ]
+    return conclude(
+        expected="every cluster has its planned identifiers: "
+        + format_list((_describe_identity(plan, region) for region in plan.regions), limit=8),
+        examined=len(observed),
+        what="clusters",
+        measured=format_groups((name, value) for value, names in clusters_by_id.items() for name in names),
+        violations=dict.fromkeys(violations),
+        gaps=gap_findings(configuration.gaps) + missing_region_gaps(plan, observed, "its ASN or cluster name and id"),
+    )
+
+
+def _mismatch_cause(region: RegionPlan, kind: str) -> str | None:
+    if kind == AS:
+        return None
+    if kind == NAME and region.cluster_name is None:
+        return "the environment file has no cluster_name for this region, so it defaults to the region name"
+    return f"Cilium was installed with a different {kind}"
+
+
+def _planned_identity(plan: Plan, region: RegionPlan) -> dict[str, object]:
+    """Return the planned identifiers. NET-ROUTE-003 covers the route reflector cluster id."""
+    identifiers: dict[str, object] = {}
+    if region.as_number is not None:
+        identifiers[AS] = region.as_number
+    if plan.cni is Cni.CILIUM_CLUSTERMESH:
+        identifiers[NAME] = mesh_name(region)
+        if region.cluster_id is not None:
+            identifiers[ID] = int(region.cluster_id)
+    return identifiers
+
+
+def _observed_identity(identity: MeshIdentity) -> dict[str, object]:
+    identifiers = {AS: identity.as_number, NAME: identity.cluster_name, ID: identity.cluster_id}
+    return {kind: value for kind, value in identifiers.items() if value is not None}
+
+
+def _describe_identity(plan: Plan, region: RegionPlan) -> str:
+    identifiers = (f"{kind} {value}" for kind, value in _planned_identity(plan, region).items())
+    return f"{region.name} {', '.join(identifiers) or 'any'}"

@@ -1,0 +1,252 @@
+"""Verify that control plane outages do not affect SQL clients, and that healthy regions' pods do not restart."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import pairwise
+
+from meshproof import requirement
+from meshproof.analysis.survival.availability import (
+    AccessType,
+    Availability,
+    format_errors,
+    is_error,
+    measure_regions,
+    refused_time,
+    select_operations,
+    worst_stall,
+)
+from meshproof.analysis.survival.outages import (
+    complete_outages,
+    conclude_outages,
+    sample_size_gaps,
+    select_outages,
+    surviving_regions,
+)
+from meshproof.analysis.survival.recovery import REGION_LOSS_MODES
+from meshproof.analysis.survival.stalls import longest_idle, longest_stall
+from meshproof.model.facts.operation import Operation, OperationResult
+from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.facts.workloads import DatabasePod
+from meshproof.model.fleet import OutageMode
+from meshproof.model.formatting import format_list, pluralize, qualify_name
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Verdict
+
+Window = tuple[float, float]
+"""(from, until) in seconds, monotonic."""
+
+DISCONNECT_CLASSES = ("08", "57")
+"""The SQLSTATE classes that end a session: connection exception and operator intervention."""
+
+
+@requirement("DB-SURV-008", disruptive=True)
+def test_sessions_survive_control_plane_outage(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+    """DB-SURV-008: verify that the loss of a Kubernetes control plane does not affect clients in other regions."""
+    relevant = select_outages(outages, (OutageMode.CONTROL_PLANE,))
+    return _judge(
+        plan, relevant, "The loss of one Kubernetes control plane does not affect SQL clients in other regions",
+        {outage.name: surviving_regions(plan, outage) for outage in relevant},
+    )  # fmt: skip
+
+
+@requirement("DB-SURV-009", disruptive=True)
+def test_sessions_survive_routing_restart(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+    """DB-SURV-009: verify that a restart of a routing control plane does not interrupt cross-region traffic."""
+    relevant = select_outages(outages, (OutageMode.ROUTING,))
+    all_regions = [region.name for region in plan.regions]
+    return _judge(
+        plan, relevant, "A restart of one region's routing control plane does not affect cross-region traffic",
+        {outage.name: all_regions for outage in relevant},
+    )  # fmt: skip
+
+
+@requirement("DB-SURV-010", disruptive=True)
+def test_healthy_regions_do_not_restart(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+    """DB-SURV-010: verify that database pods in healthy regions do not restart during an outage."""
+    relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.CONTROL_PLANE, OutageMode.ROUTING))
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    examined = 0
+    for outage in complete_outages(relevant, gaps, "before", "after"):
+        after = {(pod.region, pod.name): pod for pod in outage.after}
+        regions_after = {pod.region for pod in outage.after}
+        for region in surviving_regions(plan, outage):
+            before = [pod for pod in outage.before if pod.region == region]
+            if not before or region not in regions_after:
+                when = "before" if not before else "after"
+                observed = f"no database pod listed {when} the outage"
+                gaps.append(Finding(f"{outage.name}: {region}", "database pods", observed))
+                continue
+            for pod in before:
+                examined += 1
+                changed = _describe_restart(pod, after.get((pod.region, pod.name)))
+                if changed:
+                    subject = f"{outage.name}: pod {qualify_name((region, pod.name))}"
+                    cause = "the pod's liveness depends on other regions"
+                    violations.append(Finding(subject, "no restart", changed, cause))
+    return conclude_outages(
+        expected="Database pods in healthy regions do not restart during an outage of another region",
+        outages=relevant,
+        examined=examined,
+        violations=violations,
+        gaps=gaps,
+        what="database pods in healthy regions",
+        summary=f"no pod restarted in healthy regions during {pluralize(len(relevant), 'outage')}",
+    )
+
+
+def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[str, list[str]]) -> Verdict:
+    """Check for stalls, broken sessions and probe loss. `regions` maps outage names to the client regions."""
+    limit = plan.budgets.stall.total_seconds()
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    stalls: list[float] = []
+    for outage in complete_outages(relevant, gaps, "operations", "paths"):
+        window = outage.times(Milestone.INJECTING, Milestone.HEALING)
+        delays = _delays(outage, regions[outage.name], limit)
+        undisturbed = _windows_between(delays, *window)
+        for availability in measure_regions(outage, regions[outage.name]):
+            stall, new_gaps = _measure_stall(outage, availability, limit)
+            stalls.append(stall)
+            refused = refused_time(outage.operations, availability.region, *window)
+            if not new_gaps and stall - refused > limit:
+                subject = f"{outage.name}: {availability.subject}"
+                finding = Finding(subject, f"no stall above {limit:g} s", f"stalled for {stall:.1f} s")
+                parts = (worst_stall(outage, availability.region, availability.work, *each) for each in undisturbed)
+                if max(parts, default=0) - refused > limit:
+                    violations.append(finding)
+                else:
+                    gaps.append(_unconfirmed(finding, delays))
+            gaps += new_gaps or ([] if stall > limit else sample_size_gaps(outage, availability))
+        for found, new_gaps in (
+            _check_sessions(outage, regions[outage.name], delays),
+            _check_paths(outage, limit, delays),
+        ):
+            violations += found
+            gaps += new_gaps
+    longest = max(stalls, default=0.0)
+    return conclude_outages(
+        expected=f"{expected}: no stall above {limit:g} s, no session broken",
+        outages=relevant,
+        examined=len(stalls),
+        violations=violations,
+        gaps=gaps,
+        what="regional read and write workloads",
+        summary=f"longest stall {longest:.1f} s (budget {limit:g} s); no session broken",
+    )
+
+
+def _delays(outage: Outage, regions: Sequence[str], limit: float) -> list[Window]:
+    """Return when the regions' agents, or their streams to the runner, were held up for a quarter of `limit`.
+
+    These samples are the control of the SQL clients: they use the same pods, kubelets, API servers and runner, but
+    their way to the runner does not cross the network between regions.
+    """
+    delays = {sample.delayed for sample in outage.paths if sample.delayed and sample.source in regions}
+    return sorted((start, end) for start, end in delays if end - start > limit / 4)
+
+
+def _windows_between(delays: Sequence[Window], since: float, until: float) -> list[Window]:
+    """Return what remains of a window without the sorted delays."""
+    windows = []
+    for start, end in (*delays, (until, until)):
+        if since < min(start, until):
+            windows.append((since, min(start, until)))
+        since = max(since, end)
+    return windows
+
+
+def _unconfirmed(finding: Finding, delays: Sequence[Window]) -> Finding:
+    longest = max(end - start for start, end in delays)
+    return replace(finding, observed=f"{finding.observed}, but the probes were held up too, for up to {longest:.1f} s")
+
+
+def _check_sessions(
+    outage: Outage, regions: Sequence[str], delays: Sequence[Window]
+) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for sessions that broke during the fault; gaps if a control failed."""
+    injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    for region in regions:
+        broken = [
+            operation
+            for work in AccessType
+            for operation in select_operations(outage.operations, region, work)
+            if _is_broken(operation)
+        ]
+        before = [operation for operation in broken if operation.completed < injected]
+        during = [operation for operation in broken if injected <= operation.completed < healing]
+        if during:
+            observed = f"{pluralize(len(during), 'operation')} disconnected or timed out ({format_errors(during)})"
+            finding = Finding(f"{outage.name}: sessions in {region}", "no broken session", observed)
+            if all(any(op.invoked < end and start < op.completed for start, end in delays) for op in during):
+                gaps.append(_unconfirmed(finding, delays))
+            else:
+                (gaps if before else violations).append(finding)
+    return violations, gaps
+
+
+def _is_broken(operation: Operation) -> bool:
+    """Return whether the connection or response was lost. An error without SQLSTATE is client-side."""
+    return is_error(operation) and (
+        operation.result is OperationResult.UNKNOWN or not operation.code or operation.code[:2] in DISCONNECT_CLASSES
+    )
+
+
+def _check_paths(outage: Outage, limit: float, delays: Sequence[Window]) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for region pairs that the fault made unreachable for over `limit` seconds."""
+    injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
+    successes: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
+    missed: defaultdict[tuple[str, str], int] = defaultdict(int)
+    for sample in sorted(outage.paths, key=lambda sample: sample.at):
+        if sample.answered:
+            successes[sample.source, sample.target].append(sample.at)
+        elif injected <= sample.at < healing:
+            missed[sample.source, sample.target] += 1
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    for (source, target), failures in missed.items():
+        times = [at for at in successes[source, target] if at < healing]
+        if not any(at < injected for at in times):
+            continue
+        losses = [loss for loss in pairwise([*times, healing]) if loss[1] >= injected and loss[1] - loss[0] > limit]
+        if losses:
+            observed = f"unreachable for {max(end - start for start, end in losses):.1f} s ({failures} probes)"
+            finding = Finding(f"{outage.name}: {source} -> {target}", f"probe loss for at most {limit:g} s", observed)
+            if any(end - start > limit for loss in losses for start, end in _windows_between(delays, *loss)):
+                violations.append(finding)
+            else:
+                gaps.append(_unconfirmed(finding, delays))
+    return violations, gaps
+
+
+def _describe_restart(before: DatabasePod, after: DatabasePod | None) -> str:
+    """Describe how a pod was restarted or replaced; return "" if it was not."""
+    if after is None:
+        return "pod deleted"
+    differences = [
+        "pod recreated" if after.uid != before.uid else "",
+        pluralize(after.restarts - before.restarts, "container restart") if after.restarts > before.restarts else "",
+        f"container started at {after.started}" if after.started != before.started else "",
+    ]
+    return format_list(filter(None, differences))
+
+
+def _measure_stall(outage: Outage, availability: Availability, limit: float) -> tuple[float, list[Finding]]:
+    """Return the longest stall during the fault (s), and the gaps that invalidate the measurement."""
+    steady, injected, healing = outage.times(Milestone.STEADY, Milestone.INJECTING, Milestone.HEALING)
+    operations = select_operations(outage.operations, availability.region, availability.work)
+    stall = worst_stall(outage, availability.region, availability.work, injected, healing)
+    subject, expected = f"{outage.name}: {availability.subject}", f"no stall above {limit:g} s"
+    before = longest_stall(operations, steady, injected)
+    if before > limit:
+        return stall, [Finding(subject, expected, f"stalled for {before:.1f} s before the fault")]
+    idle = longest_idle(operations, steady, healing)
+    if stall <= limit < idle:
+        observed = f"clients were idle for {idle:.1f} s, which could hide a stall; the runner was overloaded"
+        return stall, [Finding(subject, "a continuous workload", observed)]
+    return stall, []

@@ -1,0 +1,275 @@
+"""Verify that security group rules allow required traffic and deny unauthorized sources (NET-UNDR).
+
+These judges cover every address and port. They complement the probes judged in `meshproof.analysis.underlay.nodes`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from ipaddress import IPv4Network
+
+from meshproof import requirement
+from meshproof.analysis.routing.expected import natively_routed_cidrs
+from meshproof.analysis.underlay.ports import PORTS, plan_port_probes, skip_mesh_ports
+from meshproof.analysis.underlay.security_groups.evaluation import (
+    AZURE_PLATFORM_CIDR,
+    ECHO_REQUEST,
+    FRAGMENTATION_NEEDED,
+    AttachedGroups,
+    RequiredIngress,
+    blocked_flows,
+    encryption_ingress,
+    exposed_flows,
+    flows_of,
+    group_attachments,
+    icmp_ingress,
+    local_bgp_ingress,
+    may_allow_unauthorized,
+    mesh_cidrs,
+    pod_ingress,
+    port_ingress,
+    tunnel_ingress,
+)
+from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE, TCP, FlowSet, flows, union
+from meshproof.model.facts import (
+    CloudNetworks,
+    Inventory,
+    PortRole,
+    SecurityRule,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list
+from meshproof.model.measurements import format_groups, format_values
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
+
+ADMIN_PORTS = {"SSH": PORTS[PortRole.SSH], "the Kubernetes API": PORTS[PortRole.API_SERVER]}
+CLUSTER_PORT_ROLES = (PortRole.KUBELET, PortRole.API_SERVER, PortRole.ETCD, PortRole.TYPHA, PortRole.HEALTH)
+"""Ports required within a cluster, in addition to BGP."""
+
+
+@requirement("NET-UNDR-006", needs=["cloud-network"], supplementary=True)
+def test_security_groups_allow_ping(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that security groups allow ICMP echo requests from remote nodes (NET-UNDR-006)."""
+    return _judge_ingress(
+        plan, node_networks, icmp_ingress(plan, "ping", ECHO_REQUEST), "pings from the nodes of other regions"
+    )
+
+
+@requirement("NET-UNDR-009", needs=["cloud-network"], supplementary=True)
+def test_security_groups_allow_bgp(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
+    """Verify that security groups allow BGP from remote node CIDRs (NET-UNDR-009)."""
+    required = port_ingress(plan, plan_port_probes(plan, inventory), [PortRole.BGP], cross_region=True)
+    return _judge_ingress(plan, node_networks, required, "BGP from the other regions", inventory)
+
+
+@requirement("NET-UNDR-010", needs=["cloud-network"], supplementary=True)
+def test_security_groups_allow_tunnel(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
+    if plan.encrypted:
+        return _judge_ingress(plan, node_networks, encryption_ingress(plan), "encrypted traffic between any two nodes")
+    if plan.vpc_routes_pods:
+        return _judge_ingress(plan, node_networks, pod_ingress(plan), "traffic from the pod CIDRs of all regions")
+    if plan.encapsulation is Encapsulation.NONE:
+        return not_applicable("security groups allow tunnel traffic", "cni.encapsulation is none")
+    return _judge_ingress(plan, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
+
+
+@requirement("NET-UNDR-011", needs=["cloud-network"], supplementary=True)
+def test_security_groups_allow_mesh_control_plane(
+    plan: Plan, inventory: Inventory, node_networks: CloudNetworks
+) -> Verdict:
+    """Verify that security groups allow remote nodes to reach the mesh control plane (NET-UNDR-011)."""
+    traffic = "connections to the mesh control plane from other regions"
+    port_plan = plan_port_probes(plan, inventory)
+    if skipped := skip_mesh_ports(plan, port_plan):
+        return skipped
+    required = port_ingress(plan, port_plan, [PortRole.MESH_CONTROL_PLANE], cross_region=True)
+    if (
+        any(each.via_load_balancer for each in port_plan.connections)
+        and not required
+        and not port_plan.unexposed_regions
+    ):
+        return not_tested(
+            f"security groups allow {traffic}", "needs a NodePort: the Service has only load balancers", opt_in=True
+        )
+    return _judge_ingress(plan, node_networks, required, traffic, inventory, port_plan.gaps)
+
+
+@requirement("NET-UNDR-018", needs=["cloud-network"], supplementary=True)
+def test_security_groups_allow_intra_cluster_ports(
+    plan: Plan, inventory: Inventory, node_networks: CloudNetworks
+) -> Verdict:
+    """Verify that security groups allow Kubernetes and CNI ports within each cluster (NET-UNDR-018)."""
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
+        return not_applicable("ports are open between the nodes of a cluster", "every cluster has only one node")
+    required = port_ingress(plan, plan_port_probes(plan, inventory), CLUSTER_PORT_ROLES, cross_region=False)
+    return _judge_ingress(
+        plan,
+        node_networks,
+        [*required, *local_bgp_ingress(plan)] if required else [],
+        "Kubernetes and CNI ports within each cluster",
+        inventory,
+    )
+
+
+@requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True)
+def test_security_groups_allow_pmtu_discovery(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that security groups allow ICMP type 3 code 4 for PMTU discovery (NET-MTU-002, RFC 1191)."""
+    if plan.encapsulation is Encapsulation.NONE and not plan.encrypted:
+        reason = "security groups are stateful, and without a tunnel the pods' probes observe this message directly"
+        return not_applicable("security groups allow ICMP Fragmentation Needed", reason)
+    required = icmp_ingress(plan, "ICMP Fragmentation Needed", FRAGMENTATION_NEEDED)
+    return _judge_ingress(plan, node_networks, required, "ICMP Fragmentation Needed from the other regions")
+
+
+def _judge_ingress(
+    plan: Plan,
+    networks: CloudNetworks,
+    required: Sequence[RequiredIngress],
+    traffic: str,
+    inventory: Inventory | None = None,
+    extra_gaps: Sequence[Finding] = (),
+) -> Verdict:
+    attachments, gaps = group_attachments(plan, networks)
+    decisions = (
+        decision
+        for ingress in required
+        for attached in attachments
+        if attached.region == ingress.region
+        for decision in attached.decide(ingress.flows)
+    )
+    return conclude(
+        expected=f"security groups allow {traffic}",
+        examined=len(
+            [ingress for ingress in required for attached in attachments if attached.region == ingress.region]
+        ),
+        what="required ingress flows",
+        measured=format_values((each.rule.name for each in decisions if each.rule), "allowed by"),
+        violations=blocked_flows(attachments, required),
+        gaps=[*gaps, *gap_findings(inventory.gaps if inventory else ()), *extra_gaps],
+        remedy="add a security group rule that allows the denied sources, protocol and ports",
+    )
+
+
+@requirement("NET-UNDR-014", needs=["cloud-network"], supplementary=True)
+def test_security_groups_deny_internet(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
+    """Verify that security groups deny internal ports to the internet (NET-UNDR-014)."""
+    attachments, gaps = group_attachments(plan, node_networks)
+    return conclude(
+        expected="security groups deny tunnel, BGP, etcd and database traffic from the internet",
+        examined=len(attachments),
+        what="security group sets",
+        measured=_describe_rules(attachments),
+        violations=exposed_flows(plan, attachments, plan_port_probes(plan, inventory)),
+        gaps=[*gaps, *gap_findings(inventory.gaps)],
+    )
+
+
+@requirement("NET-UNDR-013")
+def test_security_groups_are_as_planned(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that custom rules allow exactly the planned ports, from administrators only (NET-UNDR-013)."""
+    attachments, gaps = group_attachments(plan, node_networks)
+    # A custom deny rule overrides Azure's default rule for VNet traffic, so custom rules may allow that traffic again.
+    internal = flows(
+        cidr for region in plan.regions for cidr in (*region.underlay_cidrs, *natively_routed_cidrs(plan, region))
+    )
+    admins, ports = plan.underlay.administrators, plan.underlay.open_ports
+    # Without administrator CIDRs, only the ports can be compared.
+    planned = union(flows(admins or [ANYWHERE], TCP, port_range) for port_range in ports)
+    violations = []
+    examined = 0
+    for attached in attachments:
+        examined += len(ports)
+        if admins:
+            violations += _denied_planned_ports(attached, planned)
+        for rule in attached.rules:
+            if rule.builtin or not rule.allow:
+                continue
+            examined += 1
+            if extra := flows_of(rule) - planned - internal:
+                violations.append(
+                    Finding(
+                        f"{attached.name}, rule {rule.name}",
+                        f"to allow only {planned}",
+                        f"allows {extra if admins else format_list(extra.kinds)}",
+                        "the rule allows any source" if ANYWHERE in rule.sources and admins else None,
+                    )
+                )
+    return conclude(
+        expected="custom security group rules allow exactly the planned ports, from administrators only",
+        examined=examined,
+        what="custom allow rules and planned port ranges",
+        measured=_describe_rules(attachments),
+        violations=violations,
+        gaps=[*gaps, *_administrator_gaps(plan)],
+    )
+
+
+def _denied_planned_ports(attached: AttachedGroups, planned: FlowSet) -> list[Finding]:
+    denied = [decision for decision in attached.decide(planned) if not decision.allowed]
+    if not denied:
+        return []
+    names = sorted({decision.rule.name for decision in denied if decision.rule and not decision.rule.builtin})
+    return [
+        Finding(
+            attached.name,
+            f"to allow {planned}",
+            f"denies {union(decision.flows for decision in denied)}",
+            f"rule {format_list(names)} denies it" if names else "the rule is missing, or narrower than planned",
+        )
+    ]
+
+
+@requirement("NET-UNDR-015")
+def test_administration_is_limited_to_known_addresses(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+    """Verify that SSH and the Kubernetes API are limited to administrator and mesh CIDRs (NET-UNDR-015)."""
+    attachments, gaps = group_attachments(plan, node_networks)
+    admins = plan.underlay.administrators
+    authorized = flows([*mesh_cidrs(plan), AZURE_PLATFORM_CIDR, *admins])
+    external = union(flows([ANYWHERE], TCP, (port, port)) for ports in ADMIN_PORTS.values() for port in ports)
+    if any(decision.allowed for attached in attachments for decision in attached.decide(external - authorized)):
+        gaps += _administrator_gaps(plan)
+    violations: list[Finding] = []
+    sources: set[IPv4Network] = set()
+    for attached in attachments:
+        exposed: dict[SecurityRule, list[str]] = {}
+        for service, ports in ADMIN_PORTS.items():
+            for port in ports:
+                for decision in attached.decide(flows([ANYWHERE], TCP, (port, port))):
+                    sources.update(decision.rule.sources if decision.allowed and decision.rule else ())
+                    if (
+                        decision.allowed
+                        and decision.rule
+                        and may_allow_unauthorized(plan, decision.rule)
+                        and decision.flows - authorized
+                    ):
+                        exposed.setdefault(decision.rule, []).append(service)
+        violations += [
+            Finding(
+                f"{attached.name}, rule {rule.name}",
+                f"{' and '.join(service)} limited to {format_list(admins) or 'administrators'} and the mesh's CIDRs",
+                f"open to {format_list(rule.sources)}",
+                "the rule allows any source" if ANYWHERE in rule.sources else "the source is wider than planned",
+            )
+            for rule, service in exposed.items()
+        ]
+    return conclude(
+        expected="SSH and the Kubernetes API are allowed only from administrator and mesh CIDRs",
+        examined=len(attachments) * len(ADMIN_PORTS),
+        what="SSH and API ports of security group sets",
+        measured=format_values(sources, "allowed from"),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def _administrator_gaps(plan: Plan) -> list[Finding]:
+    if plan.underlay.administrators:
+        return []
+    return [Finding("the plan", "administrator CIDRs", "underlay.administrators is not set")]
+
+
+def _describe_rules(attachments: Sequence[AttachedGroups]) -> str:
+    rules = (rule for attached in attachments for rule in attached.rules if rule.allow and not rule.builtin)
+    return format_groups(((rule.name, source) for rule in rules for source in rule.sources), "from")
