@@ -87,7 +87,7 @@ def sample(name, time):
     return health.read_sample({"clock": succeeded(f"{clock:.0f}\n"), "health": succeeded(captured(name))})
 
 
-def test_health_endpoints_return_200(mesh, taken):
+def health_verdict(mesh, taken):
     others = (row for row in mesh.federation.health if row.node != AGENT.node)
     age = max(health.success_ages(taken))
     mesh.federation = replace(mesh.federation, health=(*others, *taken.results(AGENT)), health_age=age)
@@ -111,7 +111,7 @@ def test_health_endpoints_return_200(mesh, taken):
 def test_health_probe_counts_with_its_age(mesh, name, time, outcome, reason):
     taken = sample(name, time)
     assert taken.report.interval // timedelta(seconds=1) == 153
-    verdict, observed = test_health_endpoints_return_200(mesh, taken)
+    verdict, observed = health_verdict(mesh, taken)
     assert verdict == outcome
     assert reason in observed
 
@@ -124,7 +124,7 @@ def test_waits_for_the_next_health_probe(mesh, monkeypatch):
     monkeypatch.setattr(health, "query_agents", lambda *_: [(AGENT, next(samples))])
     monkeypatch.setattr(health, "POLL_BACKOFF", wait_none())
     ((_, last),) = health.await_current(None, [(AGENT, old)])
-    assert test_health_endpoints_return_200(mesh, last)[0] == "violated"
+    assert health_verdict(mesh, last)[0] == "violated"
 
 
 def test_replicas_on_one_node(mesh):

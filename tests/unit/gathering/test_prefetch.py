@@ -12,6 +12,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Inventory, ProbeOutcome
 from meshproof.model.fleet import Capability
+from meshproof.storage.facts import read_facts
 from meshproof.storage.locks import lease_folder, lock_file
 from meshproof.storage.run_folder import Run
 from meshproof.storage.selection import SelectedCheck
@@ -40,6 +41,7 @@ class Source:
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
+    monkeypatch.setattr("meshproof.gathering.cache.read_facts", lambda path, _kind: read_facts(path, Inventory))
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     run = Run("run", tmp_path, datetime.now(UTC))
     run.facts.mkdir()
@@ -56,7 +58,7 @@ def test_independent_families_are_gathered_at_the_same_time(run):
     families = ["inventory", "routing", "database", "federation"]
     together = Barrier(len(families), timeout=TIMEOUT_S)
     _, worker = start(run, families, lambda _family: together.wait())
-    assert [worker.read(family).gaps for family in families] == [()] * len(families)
+    assert [worker.read(family) for family in families] == [EMPTY] * len(families)
 
 
 def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
@@ -76,7 +78,7 @@ def test_a_failure_reaches_the_workers_and_spares_other_families(run):
     _, worker = start(run, ["routing", "dns"], lambda family: 1 / (family != "routing"))
     with pytest.raises(RequirementInconclusive, match="cannot gather routing facts: division by zero"):
         worker.read("routing")
-    assert worker.read("dns").gaps == ()
+    assert worker.read("dns") == EMPTY
 
 
 def test_gathering_holds_the_lease_and_cancelled_families_leave_no_facts(run):

@@ -1,41 +1,28 @@
 """Find Calico rules that are shadowed by earlier rules or tiers.
 
-The packet set of a rule is traced through the tiers. Allow and Deny remove the packets that they match, Pass defers
-them to the next tier, and a tier's default deny removes the rest. The rule is shadowed if no packet reaches it.
+The solver proposes a packet that a rule matches. If an earlier rule or the end of a tier stops that packet, all packets
+that it stops are excluded, and the solver proposes another. The rule is shadowed if none remains.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import lru_cache
 from itertools import groupby
 from operator import itemgetter
-from typing import TypeAlias
 
-from meshproof.analysis.policy.calico.cluster_view import ClusterView, EnforcementStage, TierPolicies
-from meshproof.analysis.policy.calico.packet_sets import (
-    BitDimension,
-    Dimension,
-    LabelDimension,
-    PacketSet,
-    concrete_packet_set,
-    difference,
-    is_subset,
-    symbolic_packet_set,
-)
-from meshproof.analysis.policy.calico.rules import CalicoAction, CalicoPolicy, CalicoRule
-from meshproof.analysis.policy.model import Direction
+from meshproof.analysis.policy.calico.cluster_view import ClusterView
+from meshproof.analysis.policy.calico.rules import ALL_ICMP, CalicoAction, CalicoPolicy, CalicoRule, EntityRule
 from meshproof.analysis.policy.selectors.label_index import bit_positions
 from meshproof.analysis.policy.selectors.overlaps import OverlapIndex, required_labels
+from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, of_objects, solve
+from meshproof.analysis.policy.selectors.terms import And, Has, LabelTest, Not, Or, Selector, Within
+from meshproof.analysis.policy.sets.intervals import IntervalSet
+from meshproof.analysis.policy.sets.ports import ALL_PORTS, PortSet
 
-MAX_PARTS = 64
-"""A rule whose packet set splits into more parts than this is assumed to be reachable."""
-
-_IPV4 = 4
-
-
-class TooManyPartsError(Exception):
-    """A packet set split into more than `MAX_PARTS` parts."""
+MAX_SHADOWS = 64
+"""A rule that more rules than this would have to shadow together is assumed to be reachable."""
 
 
 class ShadowAnalysis:
@@ -43,216 +30,105 @@ class ShadowAnalysis:
 
     def __init__(self, view: ClusterView) -> None:
         self._view = view
-        self._has_pods = view.has_pods
-        self._enforced = [
-            (tier, (policy, self._subjects(policy)))
-            for tier in view.tiers
-            for policy in tier.policies
-            if not policy.is_staged
-        ]
-        self._overlaps = OverlapIndex([required_labels(policy.selector) for _, (policy, _) in self._enforced])
-        self._tiers_with_pass = {
-            tier.name
-            for tier in view.tiers
-            for policy in tier.policies
-            if any(rule.action is CalicoAction.PASS for rules in policy.rules.values() for rule in rules)
-        }
-        self._concrete_cache: dict[int, PacketSet] = {}
-        self._tier_cache: dict[tuple[int, Direction], list[_TierEntries]] = {}
+        self._enforced = [(tier, policy) for tier in view.tiers for policy in tier.policies if not policy.is_staged]
+        self._overlaps = OverlapIndex([required_labels(policy.selector) for _, policy in self._enforced])
+        self._conditions: dict[int, Selector] = {}
 
     def shadowing_rules(self, policy: CalicoPolicy, rule: CalicoRule) -> tuple[str, ...]:
-        """Return the names of the rules that shadow `rule`; a single name if one rule suffices.
+        """Return the names of the rules that shadow `rule`, in evaluation order; a single name if one rule suffices.
 
         The result is empty if the rule may be reachable. IPv6-only rules are not analysed.
         """
-        if _IPV4 not in rule.families:
-            return ()
-        first = self._first_match_for_sample(policy, rule)
-        if first is not None:
-            first_policy, first_rule = first
-            if first_rule is rule:
-                return ()
-            packets = self._symbolic_set(rule, self._subjects(policy))
-            if first_policy.tier not in self._tiers_with_pass and not difference(
-                packets, self._symbolic_set(first_rule, self._subjects(first_policy))
-            ):
-                return (first_rule.name,)
-        tiers = self._tiers_before(policy, rule.direction)
-        if self._has_pods and not self._trace(policy, rule, tiers, self._concrete_set):
-            return ()
-        return self._trace(policy, rule, tiers, self._symbolic_set)
-
-    def _first_match_for_sample(self, policy: CalicoPolicy, rule: CalicoRule) -> tuple[CalicoPolicy, CalicoRule] | None:
-        """Return the first rule that matches one sample packet of `rule`.
-
-        This fast path proves most rules reachable and finds the shadowing rule for most others.
-        """
-        packet = self._sample_packet(policy, rule) if policy.is_normal and rule.direction in policy.types else None
-        if packet is None:
-            return None
-        member, product = packet
-        for tier, policies in self._view.applicable_policies(member, rule.direction, EnforcementStage.NORMAL):
-            match = next(
-                (
-                    (owner, candidate)
-                    for owner in policies
-                    for candidate in owner.rules[rule.direction]
-                    if candidate is rule
-                    or (_is_terminating(candidate) and is_subset(product, self._concrete_set(candidate, product[0])))
-                ),
-                None,
-            )
-            if match is None and tier.default_deny:
-                return None
-            if match is not None and (match[1] is rule or match[1].action is not CalicoAction.PASS):
-                return match
-        return None
-
-    def _sample_packet(self, policy: CalicoPolicy, rule: CalicoRule) -> tuple[int, PacketSet] | None:
-        """Return (selected endpoint, packet) for one packet that the rule matches, or None."""
-        ingress = rule.direction is Direction.INGRESS
-        local, peer = (rule.destination, rule.source) if ingress else (rule.source, rule.destination)
-        index = self._view.index
-        subjects = self._view.selected(policy)
-        if local.selector.included is not None:
-            subjects &= index.select(local.selector.included)
-        # An unknown address matches no label selector, so it is the least likely to be shadowed.
-        peers = index.universe + 1 if peer.selector.included is None else index.select(peer.selector.included)
-        if not subjects or not peers:
-            return None
-        subject, other = BitDimension(subjects).sample(), BitDimension(peers).sample()
-        sides = (other, subject) if ingress else (subject, other)
-        _, _, _, *header = self._concrete_set(rule, subject)
-        return subject.value.bit_length() - 1, (subject, *sides, *(each.sample() for each in header))
-
-    def _trace(
-        self, policy: CalicoPolicy, rule: CalicoRule, tiers: list[_TierEntries], build_set: _SetBuilder
-    ) -> tuple[str, ...]:
-        trace = _Trace(build_set(rule, self._subjects(policy)))
+        earlier = list(self._earlier(policy, rule)) if 4 in rule.families else []
+        packets = self._condition(policy, rule)
+        shadows: dict[int, Selector] = {}
         try:
-            for tier, entries in tiers:
-                if self._trace_tier(trace, tier, entries, rule, build_set):
-                    break
-                if not trace.rest:
-                    return trace.shadows
-        except TooManyPartsError:
+            while earlier and (solution := solve(packets, *shadows.values())):
+                packet = {
+                    **solution.labels,
+                    **{key: str(each.intervals[0][0]) for key, each in solution.numbers.items()},
+                }
+                first = next((index for index, (_, stopped) in enumerate(earlier) if stopped.matches(packet)), None)
+                if first is None or len(shadows) == MAX_SHADOWS:
+                    return ()
+                shadows[first] = Not(earlier[first][1])
+            sole = [index for index in sorted(shadows) if solve(packets, shadows[index]) is None]
+        except UndecidedError:
             return ()
-        return () if trace.rest else trace.shadows
+        return tuple(dict.fromkeys(earlier[index][0] for index in sole[:1] or sorted(shadows)))
 
-    def _trace_tier(
-        self, trace: _Trace, tier: TierPolicies, entries: list[_Entry], until: CalicoRule, build_set: _SetBuilder
-    ) -> bool:
-        """Trace the set through a tier. Return True once it reaches `until` or is empty."""
-        passed: list[PacketSet] = []
-        for policy, subjects in entries:
-            for rule in policy.rules[until.direction]:
-                if rule is until:
-                    return True
-                if not _is_terminating(rule):
-                    continue
-                other = build_set(rule, subjects)
-                if rule.action is CalicoAction.PASS:
-                    passed += trace.intersecting(other)
-                trace.subtract_rule(rule.name, other)
-                if not trace.rest and not passed:
-                    return True
-        if tier.default_deny:
-            for _, subjects in entries:
-                trace.subtract_endpoints(f"tier/{tier.name}/end", subjects)
-        trace.rest += passed
-        return False
-
-    def _tiers_before(self, policy: CalicoPolicy, direction: Direction) -> list[_TierEntries]:
-        """Return the tiers up to the policy's, with the policies of the same stage whose endpoints may overlap."""
-        key = id(policy), direction
-        if key not in self._tier_cache:
-            self._tier_cache[key] = list(self._find_tiers_before(policy, direction))
-        return self._tier_cache[key]
-
-    def _find_tiers_before(self, policy: CalicoPolicy, direction: Direction) -> Iterator[_TierEntries]:
-        selected = self._subjects(policy)
-        stage = policy.untracked, policy.pre_dnat
+    def _earlier(self, policy: CalicoPolicy, until: CalicoRule) -> Iterator[tuple[str, Selector]]:
+        """Yield the name of each rule and tier end before a rule, and the packets that it keeps from that rule."""
         candidates = bit_positions(self._overlaps.candidates(required_labels(policy.selector)))
         for tier, entries in groupby((self._enforced[number] for number in candidates), key=itemgetter(0)):
-            relevant = [
-                (each, subjects)
-                for _, (each, subjects) in entries
-                if direction in each.types
-                and (each.untracked, each.pre_dnat) == stage
-                and (each.apply_on_forward or not policy.apply_on_forward)
-                and not selected.is_disjoint(subjects)
-            ]
-            if relevant:
-                yield (tier if policy.is_normal else replace(tier, default_deny=False)), relevant
-            if tier.name == policy.tier:
-                return
+            policies = [each for _, each in entries if until.direction in each.types and _same_stage(policy, each)]
+            not_passed: list[Selector] = []
+            for owner, rule in ((each, rule) for each in policies for rule in each.rules[until.direction]):
+                if rule is until:
+                    return
+                if rule.action is CalicoAction.LOG or 4 not in rule.families or rule.ignored or rule.layer_7:
+                    continue
+                if rule.action is CalicoAction.PASS and tier.name != policy.tier:
+                    not_passed.append(Not(self._condition(owner, rule)))
+                else:
+                    matched = self._condition(owner, rule)
+                    yield rule.name, And((matched, *not_passed)) if not_passed else matched
+            if tier.default_deny and policy.is_normal:
+                yield f"tier/{tier.name}/end", And((Or(tuple(map(self._selected, policies))), *not_passed))
 
-    def _subjects(self, policy: CalicoPolicy) -> Dimension:
-        """Return the selected endpoints, or the symbolic selector if there is no pod inventory."""
-        return BitDimension(self._view.selected(policy)) if self._has_pods else LabelDimension(policy.selector)
+    def _selected(self, policy: CalicoPolicy) -> Selector:
+        """Match the selected endpoints by number, or by label if there is no pod inventory."""
+        if self._view.has_pods:
+            return Within("endpoint", _members(self._view.selected(policy)))
+        return _with_prefix("endpoint:", of_objects(policy.selector))
 
-    def _symbolic_set(self, rule: CalicoRule, subjects: Dimension) -> PacketSet:
-        return symbolic_packet_set(rule, subjects, self._view.index)
-
-    def _concrete_set(self, rule: CalicoRule, subjects: Dimension) -> PacketSet:
-        if id(rule) not in self._concrete_cache:
-            self._concrete_cache[id(rule)] = concrete_packet_set(rule, subjects, self._view.index)
-        return (subjects, *self._concrete_cache[id(rule)][1:])
-
-
-def _is_terminating(rule: CalicoRule) -> bool:
-    """Return whether a match ends the evaluation of the tier."""
-    return rule.action is not CalicoAction.LOG and _IPV4 in rule.families and not (rule.ignored or rule.layer_7)
-
-
-_Entry: TypeAlias = tuple[CalicoPolicy, Dimension]
-_TierEntries: TypeAlias = tuple[TierPolicies, list[_Entry]]
-_SetBuilder: TypeAlias = Callable[[CalicoRule, Dimension], PacketSet]
+    def _condition(self, policy: CalicoPolicy, rule: CalicoRule) -> Selector:
+        if id(rule) not in self._conditions:
+            self._conditions[id(rule)] = And(
+                (
+                    self._selected(policy),
+                    Within("protocol", _members(rule.protocols)),
+                    Within("icmp", ALL_ICMP if rule.icmp is None else rule.icmp),
+                    _with_prefix("source:", And(tuple(_criteria(rule.source)))),
+                    _with_prefix("destination:", And(tuple(_criteria(rule.destination)))),
+                )
+            )
+        return self._conditions[id(rule)]
 
 
-@dataclass
-class _Trace:
-    """The packets of a rule that no earlier rule has matched yet."""
+def _same_stage(policy: CalicoPolicy, other: CalicoPolicy) -> bool:
+    """Return whether `other` is evaluated wherever `policy` is."""
+    stages = {(each.untracked, each.pre_dnat) for each in (policy, other)}
+    return len(stages) == 1 and (other.apply_on_forward or not policy.apply_on_forward)
 
-    origin: PacketSet
 
-    def __post_init__(self) -> None:
-        self.rest = [self.origin]
-        self._covers_origin: dict[str, bool] = {}
+def _criteria(entity: EntityRule) -> Iterator[Selector]:
+    """Yield the conditions on one end of a packet. Their keys have a space, which no label key has."""
+    yield Within("IP address", entity.nets)
+    yield Within("port number", ALL_PORTS)
+    if entity.ports is not None:
+        yield _ports(entity.ports)
+    yield Not(_ports(entity.not_ports))
+    if entity.selector.included is not None:
+        yield And((Has("known resource"), of_objects(entity.selector.included)))
+    # An address can belong to several resources, so these are compared by their text only.
+    if entity.selector.excluded is not None:
+        yield Has(f"not selected by {entity.selector.excluded.canonical}")
+    if entity.service is not None:
+        yield Has(f"backend of {'/'.join(entity.service)}")
+    yield from (Has(f"address of {domain}") for domain in entity.domains)
 
-    @property
-    def shadows(self) -> tuple[str, ...]:
-        """The names of the rules that removed packets; a single name if one rule covers them all."""
-        sole = next((name for name, covers in self._covers_origin.items() if covers), None)
-        return (sole,) if sole else tuple(self._covers_origin)
 
-    def intersecting(self, other: PacketSet) -> list[PacketSet]:
-        """Return the remaining parts that may intersect `other`."""
-        return [
-            part
-            for part in self.rest
-            if not any(left.is_disjoint(right) for left, right in zip(part, other, strict=True))
-        ]
+def _ports(ports: PortSet) -> Selector:
+    return Or((Within("port number", ports.numbers), *(Has(f"port {name}") for name in sorted(ports.names))))
 
-    def subtract_rule(self, name: str, other: PacketSet) -> None:
-        """Remove the packets that a rule matches."""
-        remainders = [difference(part, other) for part in self.rest]
-        self._update(name, remainders, lambda: difference(self.origin, other))
 
-    def subtract_endpoints(self, name: str, subjects: Dimension) -> None:
-        """Remove all packets of the given endpoints."""
+def _with_prefix(prefix: str, selector: Selector) -> Selector:
+    return selector.map_leaves(
+        lambda leaf: replace(leaf, key=prefix + leaf.key) if isinstance(leaf, LabelTest) else leaf
+    )
 
-        def without(part: PacketSet) -> list[PacketSet]:
-            rest = part[0].minus(subjects)
-            return [] if rest is None else [(rest, *part[1:])]
 
-        self._update(name, [without(part) for part in self.rest], lambda: without(self.origin))
-
-    def _update(
-        self, name: str, remainders: list[list[PacketSet]], origin_remainder: Callable[[], list[PacketSet]]
-    ) -> None:
-        if any(rest != [part] for part, rest in zip(self.rest, remainders, strict=True)):
-            self._covers_origin[name] = self._covers_origin.get(name, False) or not origin_remainder()
-            self.rest = [part for rest in remainders for part in rest]
-            if len(self.rest) > MAX_PARTS:
-                raise TooManyPartsError
+@lru_cache(maxsize=4096)
+def _members(bits: int) -> IntervalSet:
+    return IntervalSet.of((each, each) for each in bit_positions(bits))

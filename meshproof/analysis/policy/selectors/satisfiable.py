@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import count
 from typing import TypeAlias
@@ -32,7 +32,6 @@ from meshproof.analysis.policy.selectors.terms import (
     Has,
     In,
     LabelTest,
-    Membership,
     Not,
     NotEqual,
     NotIn,
@@ -51,6 +50,7 @@ MAX_STATES = 5_000
 
 _ALL_NUMBERS = IntervalSet(((0, 2**129),))
 _DEFAULT_VALUE = "other"
+_ALIASES = {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE, f"{ACCOUNT_PREFIX}{NAME}": SERVICE_ACCOUNT}
 
 Literals: TypeAlias = frozenset[Selector]
 
@@ -98,64 +98,35 @@ def satisfiable(selector: Selector) -> bool | None:
         return None
 
 
+def of_objects(selector: Selector, *, network_sets: bool = True) -> Selector:
+    """Restrict a selector to the labels that a pod, host endpoint or network set can have, given the implicit ones.
+
+    Calico has two keys each for the namespace and the service account; the result uses one. Reserved labels that were
+    set manually are not considered.
+    """
+    unified = selector.map_leaves(
+        lambda test: replace(test, key=_ALIASES.get(test.key, test.key)) if isinstance(test, LabelTest) else test
+    )
+    keys = sorted(selector_keys(unified))
+    of_pods = [key for key in keys if key in (ORCHESTRATOR, SERVICE_ACCOUNT) or key.startswith(ACCOUNT_PREFIX)]
+    of_namespaces = [key for key in keys if key == NAMESPACE or key.startswith(NAMESPACE_PREFIX)]
+    if not of_pods and not of_namespaces:
+        return unified
+    pod = And((Has(NAMESPACE), Equal(ORCHESTRATOR, KUBERNETES)))
+    cluster_scoped = Not(Or(tuple(map(Has, of_pods + of_namespaces))))
+    network_set = And((Has(NAMESPACE), Not(Or(tuple(map(Has, of_pods))))))
+    return And((unified, Or((pod, cluster_scoped, network_set) if network_sets else (pod, cluster_scoped))))
+
+
 @lru_cache(maxsize=65536)
 def satisfiable_by_objects(selector: Selector) -> bool | None:
-    """Return whether a pod, network set or host endpoint can match, given Calico's implicit labels.
-
-    None means undecided. Reserved labels that were set manually are not considered.
-    """
-    results = [satisfiable(each) for each in (_as_pod(selector), _as_network_set(selector), _as_global(selector))]
-    if any(results):
-        return True
-    return None if None in results else False
+    """Return whether a pod, network set or host endpoint can match; None if undecided."""
+    return satisfiable(of_objects(selector))
 
 
 def satisfiable_by_subjects(selector: Selector) -> bool | None:
     """Return whether a pod or host endpoint, which a policy can apply to, can match; None if undecided."""
-    results = [satisfiable(each) for each in (_as_pod(selector), _as_global(selector))]
-    if any(results):
-        return True
-    return None if None in results else False
-
-
-def _as_pod(selector: Selector) -> Selector:
-    """Add the implicit labels of a pod, and unify the two keys for its namespace and service account names."""
-    aliases = {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE, f"{ACCOUNT_PREFIX}{NAME}": SERVICE_ACCOUNT}
-    return And(
-        (selector.map_leaves(lambda test: _rename_key(test, aliases)), Has(NAMESPACE), Equal(ORCHESTRATOR, KUBERNETES))
-    )
-
-
-def _as_network_set(selector: Selector) -> Selector:
-    unified = selector.map_leaves(lambda test: _rename_key(test, {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE}))
-    absent = [
-        Not(Has(key)) for key in selector_keys(unified) if key in _POD_ONLY_KEYS or key.startswith(ACCOUNT_PREFIX)
-    ]
-    return And((unified, Has(NAMESPACE), *absent))
-
-
-def _as_global(selector: Selector) -> Selector:
-    reserved = (NAMESPACE_PREFIX, ACCOUNT_PREFIX)
-    absent = [
-        Not(Has(key))
-        for key in selector_keys(selector)
-        if key in _POD_ONLY_KEYS or key == NAMESPACE or key.startswith(reserved)
-    ]
-    return And((selector, *absent))
-
-
-_POD_ONLY_KEYS = (ORCHESTRATOR, SERVICE_ACCOUNT)
-
-
-def _rename_key(test: Selector, names: dict[str, str]) -> Selector:
-    match test:
-        case Comparison(key, text) if key in names:
-            return type(test)(names[key], text)
-        case Membership(key, values) if key in names:
-            return type(test)(names[key], values)
-        case Has(key) if key in names:
-            return Has(names[key])
-    return test
+    return satisfiable(of_objects(selector, network_sets=False))
 
 
 def selector_keys(selector: Selector) -> set[str]:

@@ -24,11 +24,6 @@ class IntervalSet:
                 merged.append((first, last))
         return cls(tuple(merged))
 
-    @property
-    def lowest(self) -> IntervalSet:
-        """The subset that holds only the minimum; empty for the empty set."""
-        return IntervalSet(tuple((first, first) for first, _ in self.intervals[:1]))
-
     def __bool__(self) -> bool:
         return bool(self.intervals)
 
