@@ -11,6 +11,13 @@ if TYPE_CHECKING:
     from meshproof.fixtures.checks import requirement as requirement
     from meshproof.model.facts.gap import Gap as Gap
     from meshproof.model.plan import Plan as Plan
+    from meshproof.model.subjects import ClusterRef as ClusterRef
+    from meshproof.model.subjects import NodeRef as NodeRef
+    from meshproof.model.subjects import ObjectRef as ObjectRef
+    from meshproof.model.subjects import PathRef as PathRef
+    from meshproof.model.subjects import PodRef as PodRef
+    from meshproof.model.subjects import RegionRef as RegionRef
+    from meshproof.model.subjects import Subject as Subject
     from meshproof.model.verdict import Finding as Finding
     from meshproof.model.verdict import Verdict as Verdict
     from meshproof.model.verdict import conclude as conclude
@@ -25,6 +32,9 @@ else:
         "requirement": "fixtures.checks",
         "Gap": "model.facts.gap",
         "Plan": "model.plan",
+        **dict.fromkeys(
+            ("ClusterRef", "NodeRef", "ObjectRef", "PathRef", "PodRef", "RegionRef", "Subject"), "model.subjects"
+        ),
         **dict.fromkeys(("Finding", "Verdict", "conclude", "not_applicable", "not_tested"), "model.verdict"),
         "observer": "probes.observers.observer",
         "Mesh": "probes.runtime.mesh",

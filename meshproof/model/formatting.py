@@ -8,6 +8,7 @@ from collections.abc import Collection, Hashable, Iterable
 from typing import TypeAlias, TypeVar
 
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import ClusterRef, NodeRef, RegionRef, Subject
 from meshproof.model.verdict import Finding
 
 NodeKey: TypeAlias = tuple[str, str]
@@ -31,23 +32,20 @@ def check_file_first(keys: str, advice: str) -> str:
     return f"first check {keys} in the environment file; if the file is right, {advice}"
 
 
-def format_list(items: Iterable[object], limit: int = 3) -> str:
-    """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit."""
-    texts = [str(item) for item in items]
-    shown = texts if len(texts) <= limit + 1 else texts[:limit]
-    rest = len(texts) - len(shown)
-    if rest:
-        return f"{', '.join(shown)} and {rest} more"
-    return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
+def format_list(items: Iterable[object], limit: int = 3) -> Subject:
+    """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit; keep their places."""
+    values = list(items)
+    texts = [str(item) for item in values]
+    if len(texts) > limit + 1:
+        texts[limit:] = [f"{len(texts) - limit} more"]
+    return Subject(" and ".join(filter(None, [", ".join(texts[:-1]), *texts[-1:]])), *values)
 
 
-def describe_members(members: Collection[NodeKey], population: Iterable[NodeKey], noun: str) -> str:
+def describe_members(members: Collection[NodeKey], population: Iterable[NodeKey], noun: str) -> Subject:
     """Summarize a set of nodes or pods: "all 4 pods of us-east-1", "all pods but X", or their names.
 
-    `meshproof.analysis.diagnosis.root_cause` parses these phrases.
-
     Args:
-        members: (region, name) of each member.
+        members: the node of each member.
         population: the full set of which the members are a subset.
         noun: a plural noun, such as "pods".
     """
@@ -58,17 +56,13 @@ def describe_members(members: Collection[NodeKey], population: Iterable[NodeKey]
     for region, name in members:
         selected[region].add(name)
     full_regions = {region for region, names in selected.items() if len(names) > 1 and names == by_region[region]}
+    parts = [f"all {len(selected[region])} {noun} of " + RegionRef(region) for region in sorted(full_regions)]
+    names = [NodeRef(*member) for member in sorted(set(members)) if member[0] not in full_regions]
     if len(full_regions) > 1 and full_regions == {region for region, names in by_region.items() if names}:
-        return f"all {len(members)} {noun}"
+        return Subject(f"all {len(members)} {noun}", *parts)
     others = [(region, name) for region in sorted(by_region) for name in sorted(by_region[region] - selected[region])]
     if 0 < len(others) <= MAX_EXCEPTIONS < len(members):
-        return f"all {noun} but {format_list(map(qualify_name, others))}"
-    parts = [f"all {len(selected[region])} {noun} of {region}" for region in sorted(full_regions)]
-    names = [
-        qualify_name((region, name))
-        for region in sorted(selected.keys() - full_regions)
-        for name in sorted(selected[region])
-    ]
+        return Subject(f"all {noun} but {format_list(map(qualify_name, others))}", *parts, *names)
     return format_list([*parts, *([format_list(names)] if names else [])])
 
 
@@ -90,16 +84,15 @@ def missing_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[
     """Return a gap finding for each planned region that was not observed. `what` names the facts ("its pools")."""
     known = set(observed)
     return [
-        Finding(f"cluster {region.name}", f"{what} to be observed", "nothing was observed")
+        Finding(ClusterRef(region.name), f"{what} to be observed", "nothing was observed")
         for region in plan.regions
         if region.name not in known
     ]
 
 
-def qualify_name(member: NodeKey) -> str:
-    """Return REGION/NAME for a node or pod, or only NAME if it starts with the region."""
-    region, name = member
-    return name if name.startswith(region) else f"{region}/{name}"
+def qualify_name(node: NodeKey) -> NodeRef:
+    """Return the reference to a node."""
+    return NodeRef(*node)
 
 
 def format_megabytes(number: int) -> str:

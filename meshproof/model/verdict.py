@@ -29,15 +29,25 @@ class Outcome(str, Enum):
         return list(Outcome).index(self)
 
 
+class GapReason(str, Enum):
+    """Why a fact is missing, if access to a cluster failed. Other gaps have none: a violation can explain them."""
+
+    FORBIDDEN = "forbidden"
+    """The Kubernetes API denied a request. The requirement is not tested, rather than inconclusive."""
+    UNOBSERVED = "unobserved"
+    """An API or exec request failed despite retries, which says nothing about the network under test."""
+
+
 @dataclass(frozen=True)
 class Finding:
     """One violation or missing fact.
 
     Attributes:
-        subject: the affected object or path ("us-east-1/node-2 -> 192.168.70.0/26"). Waivers match this text, and root
-            cause analysis extracts region and node names from it.
+        subject: the affected object or path, made of the references in `meshproof.model.subjects`. Waivers match its
+            text. Plain text is for what has no place, such as "the database".
         cause: the likely cause, if the facts indicate one.
         layer: the layer of the fault, if it differs from that of the requirement.
+        reason: that of the gap, if this finding is one.
     """
 
     subject: str
@@ -45,6 +55,7 @@ class Finding:
     observed: str
     cause: str | None = None
     layer: Layer | None = None
+    reason: GapReason | None = None
 
 
 @dataclass(frozen=True)

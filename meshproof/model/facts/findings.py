@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome
-from meshproof.model.formatting import NodeKey, describe_members, qualify_name
+from meshproof.model.formatting import NodeKey, describe_members
+from meshproof.model.subjects import NodeRef, ObjectRef, Subject
 from meshproof.model.verdict import Finding
 
 OUTCOME_TEXT = {
@@ -16,7 +17,7 @@ OUTCOME_TEXT = {
 """The report text for each failed probe outcome."""
 
 
-def describe_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> str:
+def describe_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> Subject:
     """Summarize nodes as "all 4 nodes of us-east-1", or list their names."""
     return describe_members(nodes, ((node.region, node.name) for node in inventory.nodes), "nodes")
 
@@ -28,10 +29,15 @@ def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
         gaps: the gaps of a fact family.
         parts: the fields of the family that the verdict depends on; none means all.
     """
-    relevant = (gap for gap in gaps if gap.concerns(*parts))
     return [
-        Finding(": ".join(filter(None, (gap.region, gap.subject))), "to be observed", gap.error) for gap in relevant
+        Finding(_gap_subject(gap), "to be observed", gap.error, reason=gap.reason)
+        for gap in gaps
+        if gap.concerns(*parts)
     ]
+
+
+def _gap_subject(gap: Gap) -> str:
+    return ObjectRef(gap.region, gap.subject) if gap.region else gap.subject
 
 
 def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
@@ -39,10 +45,10 @@ def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
     regional = [gap for gap in gaps if gap.region == node.region]
     own = [gap for gap in regional if gap.names_node(node.region, node.name)]
     reason = next((gap.error for gap in own or regional), "nothing was observed")
-    return Finding(qualify_name((node.region, node.name)), f"{what} to be observed", reason)
+    return Finding(NodeRef(node.region, node.name), f"{what} to be observed", reason)
 
 
-def describe_endpoint(endpoint: ProbeEndpoint) -> str:
+def describe_endpoint(endpoint: ProbeEndpoint) -> Subject:
     """Describe a probe endpoint: "pod on us-east-1-node-2 (192.168.0.130)"."""
-    node = qualify_name((endpoint.region, endpoint.node))
-    return f"{'node' if endpoint.on_host else 'pod'} on {node} ({endpoint.ip})"
+    kind = "node" if endpoint.on_host else "pod"
+    return f"{kind} on " + NodeRef(endpoint.region, endpoint.node) + f" ({endpoint.ip})"

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from meshproof.model.verdict import GapReason
+
 
 @dataclass(frozen=True)
 class Gap:
@@ -20,6 +22,7 @@ class Gap:
     subject: str
     error: str
     parts: tuple[str, ...] = ()
+    reason: GapReason | None = None
 
     def names_node(self, region: str, node: str) -> bool:
         """Return whether the subject names this node, rather than one whose name contains it."""

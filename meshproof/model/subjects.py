@@ -1,0 +1,108 @@
+"""What a finding is about: references to clusters, nodes, pods, objects and paths.
+
+A subject is the text that reports show and waivers match, together with the places that it refers to. Root cause
+analysis and the commands that confirm a violation read only the places. Join subjects and text with `+`, which keeps
+the places; an f-string keeps only the text:
+
+    ClusterRef("us-east-1") + ": zone example.org"
+"""
+
+# ruff: noqa: D102 - the docstring of each class describes its constructor
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Self
+
+
+@dataclass(frozen=True)
+class Place:
+    """A region's cluster as a whole, or one of its nodes or pods."""
+
+    region: str
+    node: str = ""
+    pod: str = ""
+
+
+@dataclass(frozen=True)
+class Location:
+    """The places of a subject, in the order of its text. Only a path has `targets`: the places at its far end."""
+
+    places: tuple[Place, ...] = ()
+    targets: tuple[Place, ...] = ()
+
+
+class Subject(str):
+    """A text about the given places, and about those of the given subjects. It compares and is stored as its text."""
+
+    location: Location
+
+    def __new__(cls, text: str, *about: object) -> Self:
+        """Collect the places of `about`; values other than places and subjects have none."""
+        subject = str.__new__(cls, text)
+        parts = [Location((each,)) if isinstance(each, Place) else locate(each) for each in about]
+        subject.location = Location(_union(part.places for part in parts), _union(part.targets for part in parts))
+        return subject
+
+    def __add__(self, other: str) -> Subject:
+        return Subject(f"{self}{other}", self, other)
+
+    def __radd__(self, other: str) -> Subject:
+        return Subject(f"{other}{self}", other, self)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Subject, (str(self),), self.__dict__
+
+
+class RegionRef(Subject):
+    """A region: "us-east-1"."""
+
+    def __new__(cls, region: str) -> Self:
+        return super().__new__(cls, region, Place(region))
+
+
+class ClusterRef(Subject):
+    """The cluster of a region: "cluster us-east-1"."""
+
+    def __new__(cls, region: str) -> Self:
+        return super().__new__(cls, f"cluster {region}", Place(region))
+
+
+class NodeRef(Subject):
+    """A node: "us-east-1/node-2". The region is left out if the node's name starts with it."""
+
+    def __new__(cls, region: str, name: str) -> Self:
+        return super().__new__(cls, name if name.startswith(region) else f"{region}/{name}", Place(region, name))
+
+
+class PodRef(Subject):
+    """A pod: "us-east-1/cockroachdb-0"."""
+
+    def __new__(cls, region: str, name: str) -> Self:
+        return super().__new__(cls, f"{region}/{name}", Place(region, pod=name))
+
+
+class ObjectRef(Subject):
+    """Any other object of a region, named with its kind: "us-east-1: route table rtb-1"."""
+
+    def __new__(cls, region: str, name: str) -> Self:
+        return super().__new__(cls, f"{region}: {name}", Place(region))
+
+
+class PathRef(Subject):
+    """The path between two subjects: "us-east-1/node-2 -> us-west-1". An end can be plain text, such as an address."""
+
+    def __new__(cls, source: object, target: object) -> Self:
+        path = super().__new__(cls, f"{source} -> {target}")
+        path.location = Location(locate(source).places, locate(target).places)
+        return path
+
+
+def locate(subject: object) -> Location:
+    """Return the location of a subject. Plain text has no places, and so can concern any."""
+    return subject.location if isinstance(subject, Subject) else Location()
+
+
+def _union(groups: Iterable[tuple[Place, ...]]) -> tuple[Place, ...]:
+    return tuple(dict.fromkeys(place for group in groups for place in group))
