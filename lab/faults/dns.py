@@ -25,6 +25,7 @@ from meshproof.lab.faults.steps.objects import EditObject, SyncVolumes, all_of, 
 from meshproof.lab.network.cloud import ANY_SOURCE, UDP
 from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.facts import SecurityRule
+from meshproof.model.formatting import qualify_name
 from meshproof.model.layer import Layer
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
@@ -387,7 +388,7 @@ def _nodes_and_replicas(lab: LabTopology) -> Iterator[Fault]:
     ):
         step = drop_on_node(node, match, "prerouting")
         fault = _fault(name, f"{node.name} drops {summary} to the DNS Service", "NET-DNS-012", step)
-        yield replace(fault, follows=single_queries | DATABASE_POD_DOWN, place=f"{second.name}/{node.name}")
+        yield replace(fault, follows=single_queries | DATABASE_POD_DOWN, place=qualify_name((second.name, node.name)))
     addresses = (upstream.partition(":")[0] for upstream in _upstream_addresses(lab, third))
     upstream = f"ip saddr {{pod}} ip daddr {{ {', '.join(addresses)} }}"
     for name, summary, requirement, match in (

@@ -31,10 +31,7 @@ from meshproof.provision.lab_options import AWS_CALICO, MESH_PROFILES
 
 @dataclass(frozen=True)
 class Metric:
-    """A reported metric with its budget: the minimum `speedup` over the baseline, or the maximum value `limit`.
-
-    Keys end in their unit. Higher is better for `_per_s`, and lower for the others.
-    """
+    """A reported metric with its budget: the minimum `speedup` over the baseline, or the maximum value `limit`."""
 
     description: str
     speedup: float | None = None
@@ -54,8 +51,6 @@ METRICS = {
     "remote_cpu_s": Metric("CPU time of the runner"),
     "remote_machine_cpu_s": Metric("CPU time of the machine"),
     "remote_traffic_mb": Metric("probe traffic"),
-    "probes_per_s": Metric("TCP probes between 12 pods"),
-    "epoll_per_s": Metric("connections of a bare epoll loop between the same pods"),
     **{
         f"scale_{cni}_{unit}": metric
         for cni in SCALE_PROFILES
@@ -95,6 +90,8 @@ _WITH_PEAK = (
 )
 
 Samples = dict[str, list[float]]
+Measurements = Iterator[tuple[Samples, Mapping[str, float]]]
+"""For each tree, its samples so far and the values to add to them."""
 
 
 @dataclass
@@ -118,7 +115,7 @@ class Bench:
     def _trees(self) -> tuple[tuple[Checkout, Samples], ...]:
         return (self.baseline, self.before), (CURRENT, self.after)
 
-    def suites(self, name: str) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+    def suites(self, name: str) -> Measurements:
         """Time the non-disruptive checks. Only one lab runs at a time, so that it alone adds to the CPU time."""
         connect = delayed_environment if name == "remote" else nullcontext
         verdicts = []
@@ -136,18 +133,7 @@ class Bench:
             yield samples, {f"{name}_{unit}": value for unit, value in sample.items()}
         self.verdict_changes |= changed_verdicts(*verdicts)
 
-    def probes(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
-        """Measure the probe rate."""
-        for checkout, samples in self._trees():
-            with checkout.lab(self.profile, "--nodes=4") as (lab, _):
-                yield (
-                    samples,
-                    json.loads(
-                        checkout.run(checkout.python, "-m", "meshproof.lab.tools.bench_probes", str(lab)).output
-                    ),
-                )
-
-    def scale(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+    def scale(self) -> Measurements:
         """Write a synthetic recording of a large mesh and replay it in one process. The replay must pass."""
         for cni, profile in SCALE_PROFILES.items():
             areas = (*NETWORK_AREAS, "NET-POL") if profile == AWS_CALICO else NETWORK_AREAS
@@ -175,7 +161,7 @@ class Bench:
             }
             yield self.after, {f"scale_{cni}_{unit}": value for unit, value in sample.items()}
 
-    def gather(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+    def gather(self) -> Measurements:
         """Run the observers of the routing tables against replayed responses of a large mesh, and write the facts."""
         run = partial(CURRENT.run, CURRENT.python, "-c", _WITH_PEAK, "tests.unit.probes.replayed_mesh")
         for cni, profile in SCALE_PROFILES.items():
@@ -191,22 +177,21 @@ class Bench:
             }
             yield self.after, {f"gather_{cni}_{unit}": value for unit, value in sample.items()}
 
-    def make(self, target: str) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+    def make(self, target: str) -> Measurements:
         """Time a make target with the defaults of each tree. Its first run on a machine also installs its tools."""
         for checkout, samples in self._trees():
             yield samples, {f"{target}_s": checkout.run("make", target).wall_s}
 
-    def kubeadm(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+    def kubeadm(self) -> Measurements:
         """Time the start of the kubeadm lab. The first start on a machine also builds its root file system."""
         with CURRENT.lab("kubeadm") as (_, seconds):
             pass
         yield self.after, {"kubeadm_up_s": seconds}
 
 
-BENCHMARKS: dict[str, Callable[[Bench], Iterator[tuple[Samples, Mapping[str, float]]]]] = {
+BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "suites": partial(Bench.suites, name="suites"),
     "remote": partial(Bench.suites, name="remote"),
-    "probes": Bench.probes,
     "scale": Bench.scale,
     "gather": Bench.gather,
     "verify": partial(Bench.make, target="verify"),
@@ -240,7 +225,7 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
         metric, value = METRICS[key], median(samples)
         row: dict[str, Any] = {"median": _rounded(value), "samples": [_rounded(sample) for sample in samples]}
         if before := bench.before.get(key):
-            ratio = value / median(before) if key.endswith("_per_s") else median(before) / value
+            ratio = median(before) / value
             row["baseline_median"] = _rounded(median(before))
             row["baseline_samples"] = [_rounded(sample) for sample in before]
             row["ratio"] = round(ratio, 2)

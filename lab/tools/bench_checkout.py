@@ -126,7 +126,7 @@ def export_baseline(commit: str = BASELINE) -> Checkout:
             CURRENT.run("git", "archive", "--prefix=tree/", f"--output={scratch}/tree.tar", commit)
             CURRENT.run("tar", "-xf", f"{scratch}/tree.tar", "-C", scratch)
             Path(scratch, "tree").rename(root)
-    baseline.run("sh", ".ci/setup.sh")
+    baseline.run("sh", "tools/setup.sh")
     return baseline
 
 

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from tenacity import Retrying, retry_if_result, wait_fixed
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.facts import CloudNetworks
+from meshproof.model.facts import CloudNetworks, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.observers.observer import families, observe
-from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import Journal, journal_of, run_journal, run_journals
@@ -36,6 +37,8 @@ from meshproof.storage.serialization import from_json, to_json
 if TYPE_CHECKING:
     from meshproof.probes.runtime.mesh import Mesh
     from meshproof.provision.environment.model import Environment
+
+F = TypeVar("F")
 
 READY_TIMEOUT = timedelta(seconds=90)
 
@@ -151,14 +154,13 @@ class LiveSource:
         if self._mesh is None:
             from meshproof.probes.runtime.mesh import Mesh
 
-            self._mesh = Mesh(fleet, run.id, lambda: self._networks(run, fleet))
+            self._mesh = Mesh(
+                fleet, run.id, lambda: _gathered(run, "networks", CloudNetworks) or self.provider.networks(fleet)
+            )
+            self._mesh.policies = lambda: _gathered(run, "policies", Policies)
             self._mesh.port_scan_width = self._policy_sweep
+            self._mesh.deadline = time.monotonic() + (POD_TTL + self._outage_time(fleet)).total_seconds()
         return self._mesh
-
-    def _networks(self, run: Run, fleet: Fleet) -> CloudNetworks:
-        """Return the VPC facts from the run folder, or else from the provider."""
-        path = facts_file(run.facts, "networks")
-        return read_facts(path, CloudNetworks) if path.exists() else self.provider.networks(fleet)
 
     def probe_set(self, run: Run) -> ProbeSet:
         """Return the probe pods that the controller deployed."""
@@ -175,7 +177,7 @@ class LiveSource:
         from meshproof.probes.runtime import deploy, preflight
 
         try:
-            mesh, ttl = self.mesh(run, fleet), deploy.POD_TTL + self._outage_time(fleet)
+            mesh, ttl = self.mesh(run, fleet), POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
             preflight.check(mesh)
             deploy.delete_expired(mesh)
@@ -196,6 +198,11 @@ class LiveSource:
             # If the environment itself failed, report that instead of the resulting API error.
             environment_error = environment_ready.exception() if environment_ready.done() else None
             raise environment_error or ProvisionError(str(error), where=self.environment) from error
+
+
+def _gathered(run: Run, family: str, kind: type[F]) -> F | None:
+    path = facts_file(run.facts, family)
+    return read_facts(path, kind) if path.exists() else None
 
 
 def journal_probes(fleet: Fleet, run: str) -> Journal:

@@ -30,18 +30,19 @@ class RequestPolicy:
 
     Attributes:
         timeout: the limit of one attempt, in addition to the time that a command needs for its work.
+        deadline: the `time.monotonic` at which the run has to end. It then acts as `cancel`.
         retries: how many attempts were repetitions.
     """
 
     def __init__(self, timeout: timedelta = DEFAULT_REQUEST_TIMEOUT) -> None:
         self.timeout = timeout
         self.retries = 0
-        self._cancelled = False
+        self.deadline = math.inf
         self._unreachable_since = -math.inf  # a server that has never responded is not waited for
 
     def cancel(self) -> None:
         """Stop waiting for the server. Requests are still repeated a few times, so that cleanup can succeed."""
-        self._cancelled = True
+        self.deadline = -math.inf
 
     def call(self, attempt: Callable[[], T], *, read_only: bool = True) -> T:
         """Return the result of `attempt`, or raise its last error. A transient one is marked as `unobserved`."""
@@ -59,7 +60,8 @@ class RequestPolicy:
                 return False
             throttled = error.status == HTTPStatus.TOO_MANY_REQUESTS
             first_failure = min(first_failure, now)
-            failures += self._cancelled or not (throttled or unreachable or error.retry_after)
+            overdue = now + error.retry_after >= self.deadline
+            failures += overdue or not (throttled or unreachable or error.retry_after)
             # One outage of the server is waited for once, and not by each request in turn.
             down = unreachable and state.attempt_number > 1 and now - self._unreachable_since >= limit
             late = now - first_failure >= limit or error.retry_after > 2 * limit

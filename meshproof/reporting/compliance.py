@@ -15,7 +15,16 @@ from typing import Any, TypeVar
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.kube.redaction import redact
-from meshproof.model.facts import Components, Database, DatabasePorts, Inventory, Mtu, PacketLoss, PathPerformance
+from meshproof.model.facts import (
+    Components,
+    Database,
+    DatabasePorts,
+    IdleConnections,
+    Inventory,
+    Mtu,
+    PacketLoss,
+    PathPerformance,
+)
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.verdict import Outcome
 from meshproof.model.version import VERSION
@@ -88,6 +97,7 @@ class Report:
             return read_optional(facts_file(self.run.facts, family), type(default)) or default
 
         measured = read("performance", PathPerformance(())).sent_bytes + read("loss", PacketLoss()).sent_bytes
+        measured += read("idle", IdleConnections()).sent_bytes
         bulk = sum(transfer.sent for transfer in read("mtu", Mtu()).transfers)
         return measured + read("database_ports", DatabasePorts()).sent_bytes + bulk
 

@@ -41,10 +41,14 @@ class Daemon:
             remaining = self.deadline - time.monotonic()
             if remaining <= 0:
                 return
-            for fd, mask in self.poll.poll(remaining, 64):
+            for fd, mask in self.poll.poll(min(remaining, self.tick()), 64):
                 handler = self.handlers.get(fd)
                 if handler is not None:
                     handler(mask)
+
+    def tick(self) -> float:
+        """Do periodic work, and return the seconds until more is due."""
+        return float("inf")
 
     def on_control(self, _mask: int) -> None:
         """Accept a control connection. There is no timeout: on a busy node the client may not run for seconds."""
@@ -97,6 +101,11 @@ def query_daemon(name: str, command: bytes, deadline: float, minimum: float = CO
                 state: dict[str, Any] = json.loads(response)
                 return state
             response += data
+
+
+def check(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """End the measurement of the daemon `name`, and return its state. A repeated request gets the same results."""
+    return query_daemon(operation["name"], b"check", deadline)
 
 
 def start_daemon(daemon_class: type[Daemon], operation: dict[str, Any], deadline: float) -> dict[str, Any]:

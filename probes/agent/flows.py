@@ -10,7 +10,7 @@ import struct
 import time
 from typing import Any
 
-from meshproof.probes.agent.background import Daemon, query_daemon, start_daemon
+from meshproof.probes.agent.background import Daemon, start_daemon
 from meshproof.probes.agent.linux import RESET_ON_CLOSE
 from meshproof.probes.agent.sockets import family_of, hold_path
 
@@ -155,19 +155,14 @@ class IdleConnections(Daemon):
         return results
 
     def state(self) -> dict[str, Any]:
-        """Return the `age` of the connections in seconds, and the results by target once they were checked."""
+        """Return the `age` of the connections in seconds, and the results by target once they were checked.
+
+        Those are: the seconds that they were `idle`, None if none was established; whether one `survived` or was
+        `reset`; and whether a new connection worked, `control`.
+        """
         return {"age": time.monotonic() - self.opened, "targets": self.results}
 
 
 def hold_idle(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Start the daemon `name`, which holds idle connections to `targets`, unless it is running."""
     return start_daemon(IdleConnections, operation, deadline)
-
-
-def check_idle(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
-    """Use the connections of the daemon `name`.
-
-    Returns for each target: the seconds that they were `idle`, None if none was established; whether one `survived`
-    or was `reset`; and whether a new connection worked, `control`.
-    """
-    return query_daemon(operation["name"], b"check", deadline)

@@ -9,10 +9,12 @@ import time
 from typing import Any, BinaryIO
 
 from meshproof.probes.agent.authentication import authenticate
+from meshproof.probes.agent.background import check
 from meshproof.probes.agent.batch import EventLoop
 from meshproof.probes.agent.capture import capture, send
 from meshproof.probes.agent.clocks import clock
-from meshproof.probes.agent.flows import check_idle, flow_loss, hold_idle
+from meshproof.probes.agent.flows import flow_loss, hold_idle
+from meshproof.probes.agent.heartbeat import heartbeat
 from meshproof.probes.agent.listeners import counters, listen, stop, wait_marks
 from meshproof.probes.agent.monitor import hold, watch
 from meshproof.probes.agent.mtu import mtu
@@ -58,7 +60,8 @@ OPERATIONS = {
     "port_scan": port_scan,
     "flow_loss": flow_loss,
     "hold_idle": hold_idle,
-    "check_idle": check_idle,
+    "heartbeat": heartbeat,
+    "check": check,
     "payloads": payloads,
     "route_get": route_get,
     "link_mtus": link_mtus,

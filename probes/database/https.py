@@ -5,11 +5,17 @@ from __future__ import annotations
 import http.client
 import socket
 import ssl
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
+from http import HTTPStatus
+from itertools import product
 
+from meshproof.analysis.formation.members import PlannedMember
+from meshproof.model.facts import HealthResponse
+from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.dialer import Dialer
 
 MAX_BODY_BYTES = 64 << 20
@@ -29,6 +35,26 @@ class HttpsResponse:
     body: bytes
     detail: str
     date: datetime
+
+    @property
+    def error(self) -> str:
+        """Why the request failed, or "" for status 200."""
+        if self.status == HTTPStatus.OK:
+            return ""
+        return self.detail or self.body.decode("utf-8", "replace").strip()[:200] or f"HTTP {self.status}"
+
+
+def probe_health(
+    get: Callable[[PlannedMember, str], HttpsResponse], members: Iterable[PlannedMember], paths: Sequence[str]
+) -> tuple[HealthResponse, ...]:
+    """GET each path of each pod concurrently, and once more after a failure. The control is `Tunnels.failure`."""
+
+    def request(member: PlannedMember, path: str, first: str = "") -> HealthResponse:
+        reply = get(member, path)
+        response = HealthResponse(member.region, member.pod, path, reply.status, reply.error, first)
+        return request(member, path, response.describe()) if reply.error and not first else response
+
+    return tuple(each for _, each in map_concurrently(lambda item: request(*item), list(product(members, paths))))
 
 
 def https_get(

@@ -1,4 +1,4 @@
-"""Write a 4 MiB row in each region and read it in the next (NET-MTU-010).
+"""Write a 256 KiB row in each region and read it in the next (NET-MTU-010).
 
 Unlike a small statement, such a row needs full-size packets between client, leaseholder and replicas, so it exposes
 PMTU black holes.
@@ -19,7 +19,9 @@ from meshproof.model.facts.repetition import Repetition
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.session import SqlSession
 
-ROW_BYTES = 4 << 20
+ROW_BYTES = 256 << 10
+"""About 30 jumbo frames. The content is random, so compression leaves at least half of them."""
+
 CONTROL_BYTES = 16
 
 TABLE, COLUMNS = "large_rows", "id INT8 PRIMARY KEY, content TEXT NOT NULL"

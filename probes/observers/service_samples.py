@@ -46,7 +46,7 @@ def sample_services(
         by_node[path.sample.source].append(path)
 
     def run(cluster: Cluster, pod: ProbePod) -> list[ServiceSample]:
-        within = timedelta(seconds=REQUESTS * TIMEOUT_S)
+        within = timedelta(seconds=2 * REQUESTS * TIMEOUT_S)
         return sample_paths(partial(run_operation, cluster, pod, within=within), by_node[pod.region, pod.node])
 
     samples: list[ServiceSample] = []
@@ -60,11 +60,15 @@ def sample_services(
 
 
 def sample_paths(agent: Callable[[Operation], dict[str, Any]], paths: Sequence[ServicePath]) -> list[ServiceSample]:
-    """Sample each path of one node and, after a failure, again with twice the flows. Raises ProbeError."""
+    """Sample each path of one node and, after a failure, again. Raises ProbeError.
+
+    The second round has twice the flows, and waits twice as long, to tell a lost request from a busy server.
+    """
     samples = {path: path.sample for path in paths}
     for factor in (1, 2):
         flows = [path for path in paths for _ in range(FLOWS[path.sample.kind] * factor)]
-        results = agent({"op": "probe", "batches": list(map(_batch, flows))})["batches"] if flows else ()
+        batches = [_batch(path, factor * TIMEOUT_S) for path in flows]
+        results = agent({"op": "probe", "batches": batches})["batches"] if flows else ()
         errors: defaultdict[ServicePath, list[str]] = defaultdict(list)
         for path, result in zip(flows, results, strict=True):
             errors[path] += _errors(path, result)
@@ -77,9 +81,9 @@ def sample_paths(agent: Callable[[Operation], dict[str, Any]], paths: Sequence[S
     return list(samples.values())
 
 
-def _batch(path: ServicePath) -> dict[str, Any]:
+def _batch(path: ServicePath, timeout: float) -> dict[str, Any]:
     targets = [[str(path.address), path.port, path.name.replace("*", secrets.token_hex(4))] for _ in range(REQUESTS)]
-    return {"kind": path.batch, "targets": targets, "window": 1, "max_failures": 1, "timeout": TIMEOUT_S}
+    return {"kind": path.batch, "targets": targets, "window": 1, "max_failures": 1, "timeout": timeout}
 
 
 def _errors(path: ServicePath, result: dict[str, Any]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import resource
 import threading
 from collections import defaultdict
@@ -13,7 +14,7 @@ from typing import TypeVar
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.transport import IDLE_CONNECTIONS
-from meshproof.model.facts import CloudNetworks
+from meshproof.model.facts import CloudNetworks, Policies
 from meshproof.model.fleet import Fleet
 
 T = TypeVar("T")
@@ -50,11 +51,14 @@ class Mesh:
     Attributes:
         run_id: the run that owns the objects created through this mesh.
         networks: fetches the cloud's VPC facts on demand.
+        policies: returns the family `policies` if the run has gathered it already.
         port_scan_width: the extent of the port scan between database pods: "none", "sample" or "all".
+        deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
         cancelled: whether `cancel` was called.
     """
 
     port_scan_width = "sample"
+    deadline = math.inf
     cancelled = False
 
     def __init__(
@@ -64,6 +68,7 @@ class Mesh:
         self.fleet = fleet
         self.run_id = run_id
         self.networks = networks
+        self.policies: Callable[[], Policies | None] = lambda: None
         self._clusters: dict[str, Cluster] = {}
         self._lock = threading.Lock()
 
@@ -87,6 +92,7 @@ class Mesh:
         with self._lock:
             if region not in self._clusters:
                 self._clusters[region] = Cluster(self.fleet.cluster(region))
+                self._clusters[region].policy.deadline = self.deadline
             return self._clusters[region]
 
     def each(

@@ -201,7 +201,7 @@ requirements:
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for a random name in each remote zone. A query that
-        times out, responds late or returns SERVFAIL is repeated once, with a local name as the control. Two nodes send
+        times out, responds late or returns SERVFAIL is repeated, with a local name as the control. Two nodes send
         24 such queries directly to each DNS pod; with NodeLocal DNSCache, every node queries its cache instead.
       met: Every query returns NXDOMAIN within `budgets.dns_answer`. Any failed first attempt is a remark.
       violated: >-

@@ -381,8 +381,8 @@ requirements:
       observation: >-
         Requests `/health` and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every
         planned pod from its own region, verifying the certificate against the planned CA.
-      met: Every request returns 200.
-      violated: A request returns another status, fails TLS verification or gets no response.
+      met: Every request returns 200. A failed first attempt is a remark.
+      violated: A request and its repetition return another status, fail TLS verification or get no response.
       inconclusive: A planned pod was not probed.
     remedy: >-
       For status 503, check in the pod's log whether the node is starting, is draining or has lost quorum. Without a

@@ -126,11 +126,12 @@ def test_health_endpoints_return_200(plan: Plan, database: Database) -> Verdict:
             Finding(
                 f"{response.region}/{response.pod}",
                 f"{OK} at {response.path}",
-                f"{response.status or 'no response'}{f': {response.detail}' if response.detail else ''}",
+                response.describe(),
                 None if response.status is None else "the node is starting, is draining or has lost quorum",
             )
             for response in database.health
             if response.status != OK
         ],
         gaps=gaps,
+        warnings=[f"{x.region}/{x.pod}{x.path}: {x.describe()}" for x in database.health if x.first and x.status == OK],
     )

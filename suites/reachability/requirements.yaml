@@ -295,13 +295,14 @@ requirements:
         Every node's probe pod opens 36 TCP connections to each of its peers, usually four nodes of each other region
         and two of its own, sends at least 3 packets on each, and sends 36 UDP echoes once. Retransmissions count as
         loss, unless the receiver reports a duplicate. A pair that lost anything gets a second, larger sample, which is
-        added to the first.
+        added to the first. For the whole run, an ICMP heartbeat also crosses between the regions every 0.1 s.
       met: >-
         No place is significantly above `budgets.loss`, and no region pair is above it at all. The verdict gives the
         sample size and the 99% upper confidence bound for each ordered region pair.
       violated: >-
         An exact binomial test shows, at 99.9% confidence over all places, that a node, link or direction exceeds the
-        budget. Handshakes and echoes are round trips, and get twice the budget.
+        budget. Handshakes and echoes are round trips, and get twice the budget. Or both ends of a link lose four
+        heartbeats in a row, between answered ones.
       inconclusive: A pair has no TCP connectivity, an agent failed, or a region pair is above the budget but not significantly.
     remedy: >-
       Check the error and drop counters of the reported node or link (`ip -s link`, `tc -s qdisc`, `conntrack -S`), and

@@ -43,7 +43,7 @@ def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
     shortest = min((each.seconds or 0 for each in tested.values()), default=0)
     pods = {each.pair: each.pair in tested for each in idle.samples if not each.pair.on_host}
     untested = sum(each.pair.on_host and each.pair not in tested for each in idle.samples)
-    gaps = gap_findings(idle.gaps) + unanswered(plan, pods, "no connection could be opened")
+    gaps = gap_findings(idle.gaps, "idle connections") + unanswered(plan, pods, "no connection could be opened")
     if tested and plan.soak and shortest < (soak := plan.soak.total_seconds()) - SOAK_TOLERANCE_S:
         gaps.append(Finding("idle connections", f"to be idle for {soak:.0f} s", f"some were idle for {shortest:.0f} s"))
     return conclude(

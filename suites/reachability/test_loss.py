@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
 from functools import partial
 
 from meshproof import requirement
 from meshproof.analysis.reachability.localization import Cells, Place, count_cells, localize, localize_connections
 from meshproof.analysis.reachability.node_pairs import group_by_regions, in_underlay, path_layer, unanswered
-from meshproof.model.facts import (
-    LossSample,
-    NodePair,
-    PacketLoss,
-)
+from meshproof.model.facts import HeartbeatSample, IdleConnections, LossSample, NodePair, PacketLoss
 from meshproof.model.facts.findings import gap_findings
+from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
+from meshproof.model.formatting import pluralize, qualify_name
 from meshproof.model.plan import Encapsulation, Plan
 from meshproof.model.statistics import upper_bound
 from meshproof.model.verdict import Finding, Verdict, conclude
@@ -50,12 +49,13 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
 
 
 @requirement("NET-POD-015")
-def test_loss_within_budget(plan: Plan, loss: PacketLoss) -> Verdict:
-    """Verify that no node, link or direction loses significantly more than the budget (NET-POD-015)."""
+def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections) -> Verdict:
+    """Verify that no node, link or direction loses significantly more than the budget, or all packets for a moment."""
     budget = plan.budgets.loss
-    violations: list[Finding] = []
-    explained: set[frozenset[tuple[str, str]]] = set()
-    gaps = gap_findings(loss.gaps) + _unanswered(plan, loss)
+    violations, warnings = _check_heartbeats(idle.heartbeats)
+    interrupted = {pair.regions for pair in _confirmed_blackouts(idle.heartbeats)}
+    explained = {_ends(each.pair) for each in loss.samples if each.pair.regions in interrupted}
+    gaps = gap_findings([*loss.gaps, *(gap for gap in idle.gaps if "heartbeat" in gap.parts)]) + _unanswered(plan, loss)
     # A bad ECMP path also loses datagrams; NET-POD-016 reports it.
     by_flow = _links_with_stuck_flows(loss)
     for what, count, packets, find_places, cause in _KINDS:
@@ -82,6 +82,7 @@ def test_loss_within_budget(plan: Plan, loss: PacketLoss) -> Verdict:
         measured=f"at {CONFIDENCE:.0%} confidence, {'; '.join(figures)}",
         violations=violations,
         gaps=gaps,
+        warnings=warnings,
     )
 
 
@@ -149,3 +150,41 @@ def _pods(cells: Cells) -> Cells:
 def _unanswered(plan: Plan, loss: PacketLoss) -> list[Finding]:
     delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
     return unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")
+
+
+def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:
+    """Return the pairs with a blackout that the agent at the other end confirms with one of its own."""
+    seen = {each.pair for each in samples if each.blackouts}
+    return {pair for pair in seen if NodePair(pair.target, pair.source) in seen}
+
+
+def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding], list[str]]:
+    """Return (violations, warnings). A blackout that only one end saw is a warning."""
+    answered = {each.pair: each for each in samples if each.answered}
+    confirmed = _confirmed_blackouts(samples)
+    violations = [
+        Finding(
+            place.name,
+            "no blackout during the run",
+            _describe_blackouts(max((answered[pair] for pair in place.pairs), key=lambda each: len(each.blackouts))),
+            "a flapping route or link, a tunnel that is rekeyed, or a filter that is reloaded",
+        )
+        for place in localize({pair: (pair in confirmed, 1) for pair in answered}, directed=False)
+    ]
+    warnings = [
+        f"{qualify_name(pair.source)} -> {qualify_name(pair.target)}: {_describe_blackouts(each)}, seen by one end"
+        for pair, each in answered.items()
+        if each.blackouts and pair not in confirmed
+    ]
+    if silent := len(samples) - len(answered):
+        warnings.append(f"no heartbeat on {pluralize(silent, 'node pair')}: no ICMP echo was answered")
+    return violations, warnings
+
+
+def _describe_blackouts(sample: HeartbeatSample) -> str:
+    longest = max(lost for _, lost in sample.blackouts) * HEARTBEAT_INTERVAL_S
+    first = datetime.fromtimestamp(sample.blackouts[0][0], UTC)
+    return (
+        f"{pluralize(len(sample.blackouts), 'blackout')} of up to {longest:.1f} s in "
+        f"{sample.sent * HEARTBEAT_INTERVAL_S:.0f} s of heartbeat, the first at {first:%H:%M:%S} UTC"
+    )

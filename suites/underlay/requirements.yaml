@@ -425,8 +425,8 @@ requirements:
     level: should
     method:
       observation: >-
-        Measures each node's clock against the runner's from a probe pod. The fastest of up to 8 exchanges gives the
-        offset, and half its round-trip time the uncertainty.
+        Measures each node's clock against the runner's from a probe pod. Each of several exchanges bounds the
+        offset from both sides; the tightest bounds give the offset and its uncertainty.
       met: For every pair of nodes, the difference plus both uncertainties is below `budgets.clock_offset`.
       violated: For some pair, the difference minus both uncertainties reaches the budget.
       inconclusive: A node's clock could not be read, or the budget lies within the uncertainty.

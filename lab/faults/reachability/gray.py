@@ -48,7 +48,7 @@ _CONNTRACK = "/proc/sys/net/netfilter/nf_conntrack_"
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield several samples of each kind, in different places."""
-    for kind in (_loss, _ecmp, _delay, _shaping, _state_tables, _database_ports, _database_routes):
+    for kind in (_loss, _blackouts, _ecmp, _delay, _shaping, _state_tables, _database_ports, _database_routes):
         yield from kind(lab)
 
 
@@ -118,6 +118,31 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
         drop_on_node(b, f"meta l4proto tcp ct state new {_percent(10)}"),
         follows=frozenset({"NET-POD-002", "NET-POD-005", "NET-POD-006", "NET-POD-022"}),
     )
+
+
+def _blackouts(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions
+    node, regions = second.nodes[1], _link(first.name, third.name)
+    for name, location, match, period, milliseconds, place in (
+        ("between-regions", router_location(first), f"ip daddr {third.plan.network}", 7, 800, regions),
+        ("of-one-node", node_location(node), f"ip daddr {node.block}", 5, 700, _name(node)),
+    ):
+        # The first packet after an element of `period` has expired starts the next blackout.
+        timer = "  set {} {{ typeof meta nfproto; flags dynamic, timeout; timeout {}; size 64; }}\n".format
+        start = f"{match} meta nfproto != @period add @period {{ meta nfproto }} add @blackout {{ meta nfproto }}"
+        rules = chain("forward", f"{start}; {match} meta nfproto @blackout counter drop")
+        yield Fault(
+            name=f"periodic-blackout-{name}",
+            summary=f"{place} drops all packets for {milliseconds} ms every {period} s",
+            layer=Layer.ENCAPSULATION,
+            requirement="NET-POD-015",
+            steps=(
+                NftFilter(location, timer("period", f"{period}s") + timer("blackout", f"{milliseconds}ms") + rules),
+            ),
+            follows=_LOSSY_UNDERLAY,
+            place=place,
+            options=("--soak", "10s"),
+        )
 
 
 def _ecmp(lab: LabTopology) -> Iterator[Fault]:

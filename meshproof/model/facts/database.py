@@ -198,6 +198,7 @@ class HealthResponse:
     Attributes:
         path: "/health" or "/health?ready=1" (Patroni: "/liveness" or "/readiness").
         status: HTTP status; None without a response.
+        first: how a first request failed, if this one is its repetition.
     """
 
     region: str
@@ -205,6 +206,12 @@ class HealthResponse:
     path: str
     status: int | None
     detail: str = ""
+    first: str = ""
+
+    def describe(self) -> str:
+        """Return the status with the error and, after a repetition, the first attempt."""
+        result = ": ".join(filter(None, (str(self.status or "no response"), self.detail)))
+        return f"{result} (first attempt: {self.first})" if self.first else result
 
 
 @dataclass(frozen=True)

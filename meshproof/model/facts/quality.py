@@ -9,6 +9,8 @@ from math import ceil
 
 from meshproof.model.facts.gap import Gap
 
+HEARTBEAT_INTERVAL_S = 0.1
+
 
 @dataclass(frozen=True)
 class NodePair:
@@ -122,11 +124,23 @@ class IdleSample:
 
 
 @dataclass(frozen=True)
+class HeartbeatSample:
+    """ICMP echo requests, one every `HEARTBEAT_INTERVAL_S`. A blackout is (Unix time, requests lost in a row)."""
+
+    pair: NodePair
+    sent: int
+    answered: int
+    blackouts: tuple[tuple[float, int], ...] = ()
+
+
+@dataclass(frozen=True)
 class IdleConnections:
-    """Connections that were opened at the start of the run and first used at its end."""
+    """Connections that were opened at the start of the run and first used at its end, and the heartbeat meanwhile."""
 
     samples: tuple[IdleSample, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    heartbeats: tuple[HeartbeatSample, ...] = ()
+    sent_bytes: int = 0
 
 
 @dataclass(frozen=True)

@@ -209,10 +209,7 @@ class CockroachDB:
         with suppress(DatabaseError):
             if known := [node.live for node in statements.read_nodes(query, _now()) if node.live is not None]:
                 return sum(known)
-        return sum(
-            reply.status == console.OK
-            for reply in self._console.health(self._members, console.READY, within=console.POLL_TIMEOUT)
-        )
+        return sum(status == console.OK for _, status in self._console.readiness(self._members))
 
     def primary_region(self) -> str:
         """Return the region with most of the workload's leases, or else its configured primary region."""
@@ -231,12 +228,12 @@ class CockroachDB:
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Query the readiness endpoint of every pod in a region."""
         now = time.monotonic()
-        replies = self._console.health(self._members.of(region), console.READY, within=console.POLL_TIMEOUT)
-        if sum(reply.status is not None for reply in replies) < self._plan.replicas_in(region):
+        replies = self._console.readiness(self._members.of(region))
+        if sum(status is not None for _, status in replies) < self._plan.replicas_in(region):
             self._members.refresh_in_background(region)
         return [
-            ReadinessSample(now, region, reply.pod, None if reply.status is None else reply.status == console.OK)
-            for reply in replies
+            ReadinessSample(now, region, member.pod, None if status is None else status == console.OK)
+            for member, status in replies
         ]
 
     def sample_ranges(self, region: str) -> Sequence[RangeSample]:

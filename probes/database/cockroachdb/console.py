@@ -8,14 +8,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
-from itertools import product
+from functools import partial
 
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.model.facts import Gap, HealthResponse, ReplicationCount
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.dialer import Dialer
-from meshproof.probes.database.https import HttpsResponse, https_get
+from meshproof.probes.database.https import HttpsResponse, https_get, probe_health
 
 _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? (?P<value>\S+)")
 
@@ -61,15 +61,13 @@ class ConsoleClient:
         self._dialer = dialer
         self._plan = plan
 
-    def health(
-        self, members: Iterable[PlannedMember], *paths: str, within: timedelta = TIMEOUT
-    ) -> tuple[HealthResponse, ...]:
-        """GET each path of each pod from its own region."""
-        replies = map_concurrently(lambda request: self._get(*request, within), list(product(members, paths)))
-        return tuple(
-            HealthResponse(member.region, member.pod, path, reply.status, _error(reply))
-            for (member, path), reply in replies
-        )
+    def health(self, members: Iterable[PlannedMember], *paths: str) -> tuple[HealthResponse, ...]:
+        """See `probe_health`."""
+        return probe_health(partial(self._get, within=TIMEOUT), members, paths)
+
+    def readiness(self, members: Iterable[PlannedMember]) -> list[tuple[PlannedMember, int | None]]:
+        """Return the HTTP status of each pod's readiness endpoint, from one request."""
+        return map_concurrently(lambda member: self._get(member, READY, POLL_TIMEOUT).status, list(members))
 
     def metrics(
         self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT
@@ -78,7 +76,7 @@ class ConsoleClient:
         counts, metrics, gaps = [], {}, []
         for member, reply in map_concurrently(lambda member: self._get(member, METRICS, within), list(members)):
             if reply.status != OK:
-                gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {_error(reply)}", ("counts",)))
+                gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {reply.error}", ("counts",)))
                 continue
             text = reply.body.decode("utf-8", "replace")
             values, node = parse_metrics(text), parse_node_id(text) or f"{member.pod} of {member.region}"
@@ -90,9 +88,3 @@ class ConsoleClient:
     def _get(self, member: PlannedMember, path: str, within: timedelta) -> HttpsResponse:
         port = self._plan.console_port
         return https_get(self._dialer, member.region, member.name, port, path, self._ca_file, within=within)
-
-
-def _error(reply: HttpsResponse) -> str:
-    if reply.status == OK:
-        return ""
-    return reply.detail or reply.body.decode("utf-8", "replace").strip()[:200] or f"HTTP {reply.status}"

@@ -31,6 +31,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.probes.database import large_rows, small_rows
 from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.probes.database.https import probe_health
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.session import SqlSession
@@ -43,8 +44,11 @@ if TYPE_CHECKING:
 TIMEOUT = timedelta(seconds=15)
 
 REGION, ZONE = "region", "zone"
-CLOCK_PRECISION_S, CLOCK_SAMPLES, MAX_CLOCK_SAMPLES = 0.05, 5, 30
+CLOCK_PRECISION_S, CLOCK_SAMPLES, MAX_CLOCK_SAMPLES = 0.05, 5, 60
 """A clock is sampled until the uncertainty interval is this narrow (seconds); after 5 samples, until it is usable."""
+
+CLOCK_PAUSE_S = 0.5
+"""Between further samples, so that they outlast a busy phase of the run."""
 
 DURABLE = frozenset({"on", "remote_write", "remote_apply"})
 """Settings of `synchronous_commit` with which a commit waits for a standby."""
@@ -71,7 +75,7 @@ def observe(database: PatroniClient) -> DatabaseFacts:
     status_read = Event()
     with ThreadPoolExecutor(thread_name_prefix="database") as pool, ExitStack() as finish:
         finish.callback(status_read.set)
-        health = pool.submit(_health, database)
+        health = pool.submit(probe_health, database.request, database.members, (patroni.LIVENESS, patroni.READINESS))
         writes = pool.submit(_probe_writes, database, health, status_read)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
         answers = pool.map(partial(_probe_gateway, database), database.regions)
@@ -215,14 +219,6 @@ def _read_strict_mode(database: PatroniClient, gaps: list[Gap]) -> bool | None:
     return None
 
 
-def _health(database: PatroniClient) -> tuple[HealthResponse, ...]:
-    return tuple(
-        HealthResponse(member.region, member.pod, path, reply.status, reply.detail)
-        for path in (patroni.LIVENESS, patroni.READINESS)
-        for member, reply in database.request_all(database.members, path)
-    )
-
-
 # --- SQL ------------------------------------------------------------------------------------------------------------
 
 
@@ -256,6 +252,8 @@ def clock_offset(session: SqlSession, max_uncertainty: timedelta) -> float | Non
         usable = 2 * uncertainty < max_uncertainty.total_seconds()
         if 2 * uncertainty <= CLOCK_PRECISION_S or (usable and len(rounds) >= CLOCK_SAMPLES):
             break
+        if len(rounds) >= CLOCK_SAMPLES:
+            time.sleep(CLOCK_PAUSE_S)
     return offset if usable else None
 
 

@@ -70,6 +70,7 @@ TRIES = 2
 """Retransmit as a stub resolver does. Latency is measured from the first attempt."""
 
 SERVER_FAILURE = "SERVFAIL"
+LATE_REPETITIONS, MAX_REPETITIONS = 3, 10
 
 OUTSIDE_TIMEOUT_S = 1.5
 LOG_LINES = 2000
@@ -427,28 +428,39 @@ def query_with_retry(
     make_queries: Callable[[], Sequence[DnsQuery]],
     limit: float,
 ) -> list[DnsResponse]:
-    """Send queries, and repeat once those that time out, respond late or return SERVFAIL.
+    """Send queries, and repeat those that time out, respond late or return SERVFAIL.
 
-    The control of the repetition is the first query, which the cluster's own DNS answers without an upstream.
+    The control of a repetition is the first query, which the cluster's own DNS answers without an upstream. While the
+    control is late, the repetition is discarded and taken again. So is a late response, twice: load only adds delay.
 
     Args:
         send: sends a batch of queries.
         make_queries: builds the queries in a fixed order, with new nonexistent names to avoid negative caching.
         limit: the latency budget in seconds.
     """
-    responses = send(make_queries())
-    failed = [
-        index
-        for index, each in enumerate(responses)
-        if each.outcome is ProbeOutcome.DROPPED or each.code == SERVER_FAILURE or (each.code and each.seconds > limit)
-    ]
-    if not failed:
-        return responses
-    queries = make_queries()
-    control, *repeated = send([queries[index] for index in (0, *failed)])
-    control_failure = "" if control.code and control.seconds <= limit else f"a local name: {_timing(control)}"
-    for index, response in zip(failed, repeated, strict=True):
-        responses[index] = replace(response, repetition=Repetition(_timing(responses[index]), control_failure))
+
+    def is_late(response: DnsResponse) -> bool:
+        return bool(response.code) and response.seconds > limit
+
+    def has_failed(response: DnsResponse) -> bool:
+        return response.outcome is ProbeOutcome.DROPPED or response.code == SERVER_FAILURE or is_late(response)
+
+    first = send(make_queries())
+    responses, pending = list(first), [index for index, each in enumerate(first) if has_failed(each)]
+    undisturbed = 0
+    for _ in range(MAX_REPETITIONS):
+        if not pending:
+            break
+        queries = make_queries()
+        control, *repeated = send([queries[index] for index in (0, *pending)])
+        control_failure = "" if control.code and not is_late(control) else f"a local name: {_timing(control)}"
+        for index, response in zip(pending, repeated, strict=True):
+            responses[index] = replace(response, repetition=Repetition(_timing(first[index]), control_failure))
+        if is_late(control):
+            pending = [index for index in pending if has_failed(responses[index])]
+        else:
+            undisturbed += 1
+            pending = [index for index in pending if is_late(responses[index]) and undisturbed < LATE_REPETITIONS]
     return responses
 
 

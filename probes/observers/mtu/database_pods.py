@@ -8,11 +8,11 @@ from functools import partial
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import Gap, NodePair, PayloadAttempt, PayloadExchange
+from meshproof.model.facts import Gap
 from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.fleet import Capability
 from meshproof.probes.observers.database_pods import MemberPod, list_members
-from meshproof.probes.observers.reachability.database import AGENT_TIMEOUT, TIMEOUT_S, payload_request
+from meshproof.probes.observers.reachability.database import AGENT_TIMEOUT, exchange_payloads
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -58,20 +58,7 @@ def _measure(
     if in_pod["interface_mtu"] is None:
         raise ProbeError(in_pod["detail"])
     node_ends = (tuple(on_node["links"][str(index)]) for index in in_pod["peers"] if str(index) in on_node["links"])
-    port = database.sql_port
-    targets = [{"address": str(peer.address), "port": port, **payload_request(database, port)} for peer in peers]
-    sent = run_operation(
-        cluster, inside, {"op": "payloads", "targets": targets, "timeout": TIMEOUT_S}, within=AGENT_TIMEOUT
-    )
-    exchanges = tuple(
-        PayloadExchange(
-            NodePair((pod.region, pod.node), (peer.region, peer.node)),
-            peer.name,
-            port,
-            tuple(PayloadAttempt(**a) for a in attempts),
-        )
-        for peer, attempts in zip(peers, sent["targets"], strict=True)
-    )
+    exchanges = exchange_payloads(cluster, inside, database, [(peer, database.sql_port) for peer in peers])
     return DatabasePodMtu(
         pod.region, pod.node, pod.name, in_pod["interface_mtu"], in_pod["route_mtu"], next(node_ends, None), exchanges
     )

@@ -6,16 +6,18 @@ an unrestricted pod near each end.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 
 from meshproof.analysis.policy.judges.predicted import PolicyPredictor
-from meshproof.model.facts import Enforcement, Gap, PeerKind
+from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
-from meshproof.probes.observers.policy.flows import await_flows, probe_flows, unsent
+from meshproof.probes.observers.policy.flows import FlowEndpoint, await_flows, probe_flows, unsent
 from meshproof.probes.observers.policy.ipv6 import merge_families, probe_ipv6
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.nodeport_bypass import probe_node_ports
@@ -32,20 +34,20 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 @observer("enforcement", cross_region=True)
 def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
-    if mesh.fleet.plan.policy is None or Capability.POLICY not in mesh.fleet.capabilities:
+    plan, policy = mesh.fleet.plan, mesh.fleet.plan.policy
+    if policy is None or Capability.POLICY not in mesh.fleet.capabilities:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
-    plan = mesh.fleet.plan
     with ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor(max_workers=4, thread_name_prefix="policy"))
-        policy_job = pool.submit(read_policies, mesh)
+        policy_job = pool.submit(_policies, mesh)
         pod_set = stack.enter_context(deployed_test_pods(mesh, probe_set))
         found, policies = discover_endpoints(mesh, probe_set, pod_set), policy_job.result()
         predictor = PolicyPredictor(plan, policies, tuple(each.participant for each in found.endpoints))
         unused = {each: reason for each in found.endpoints if (reason := predictor.difference(each.participant))}
+        _await_test_pods(mesh, FlowMatrix(policy, plan.services_routed, found.endpoints), predictor, unused)
         used = [each for each in found.endpoints if each not in unused]
         endpoints, unopened = stack.enter_context(listening_in_database_pods(mesh, used))
-        matrix = FlowMatrix(mesh.fleet.plan.policy, plan.services_routed, endpoints)
-        _await_test_pods(mesh, matrix, PolicyPredictor(plan, policies, matrix.participants()))
+        matrix = FlowMatrix(policy, plan.services_routed, endpoints)
         sweep_job = pool.submit(sweep_ports, mesh, matrix, SweepWidth(mesh.port_scan_width))
         change_job = pool.submit(probe_propagation, mesh, probe_set, matrix, pod_set)
         bypass_job = pool.submit(probe_node_ports, mesh, matrix)
@@ -102,12 +104,23 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     return merge_families(ipv4, ipv6)
 
 
-def _await_test_pods(mesh: Mesh, matrix: FlowMatrix, predictor: PolicyPredictor) -> None:
+def _policies(mesh: Mesh) -> Policies:
+    """Return the run's snapshot of the policies if only its dry runs are incomplete, and otherwise read them."""
+    snapshot = mesh.policies()
+    if snapshot and all(gap.parts == ("admissions",) for gap in snapshot.gaps):
+        return replace(snapshot, gaps=())
+    return read_policies(mesh)
+
+
+def _await_test_pods(
+    mesh: Mesh, matrix: FlowMatrix, predictor: PolicyPredictor, unused: Collection[FlowEndpoint]
+) -> None:
     """Wait for the allowed flows of new pods, which policy admits only after their addresses have propagated."""
     flows = [
         flow
         for flow in matrix.declared_flows()
         for each in [unsent(matrix.endpoints, flow)]
+        if not any(matrix.endpoints[end] in unused for end in (flow.source, flow.target))
         if PeerKind.ROLE in (each.source.kind, each.target.kind) and not predictor.denies(each)
     ]
     await_flows(mesh, matrix.endpoints, flows, within=mesh.fleet.plan.budgets.pod_ready)

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import struct
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import (
@@ -32,7 +33,7 @@ from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
-from meshproof.probes.runtime.agent_client import Operation
+from meshproof.probes.runtime.agent_client import Operation, run_operation
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -67,22 +68,16 @@ def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
     else:
         return DatabasePorts(gaps=(Gap("", "database ports", "traffic_limit is too low to cover every node"),))
 
-    def operations(source: ProbePod, _pairs: list[NodePair]) -> list[Operation]:
-        requests = [
-            {"address": str(pod.address), "port": port, **payload_request(database_of(plan), port)}
-            for pod, port in targets[source.region, source.node]
-        ]
-        return [{"op": "payloads", "targets": requests, "timeout": TIMEOUT_S}]
-
-    sources = [NodePair(node, node) for node in targets if targets[node]]
-    exchanges = [
-        PayloadExchange(
-            NodePair(own.source, (pod.region, pod.node)), pod.name, port, tuple(PayloadAttempt(**a) for a in attempts)
-        )
-        for (own,), results in prober.run("database ports", sources, operations, AGENT_TIMEOUT)
-        if not prober.failed("database ports", own, results)
-        for (pod, port), attempts in zip(targets[own.source], results[0]["targets"], strict=True)
-    ]
+    exchanges: list[PayloadExchange] = []
+    for node, result in mesh.each(
+        filter(targets.get, targets),
+        lambda node: node[0],
+        lambda cluster, node: exchange_payloads(cluster, prober.pod(node), database_of(plan), targets[node]),
+    ):
+        if isinstance(result, ProbeError):
+            prober.gaps.append(Gap(node[0], f"database ports from node {node[1]}", str(result), ("database ports",)))
+        else:
+            exchanges += result
     sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
     samples, gaps = sample_services(mesh, map(prober.pod, prober.nodes()), _service_paths(mesh, prober))
     return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples)
@@ -102,6 +97,22 @@ def _service_paths(mesh: Mesh, prober: PairProber) -> Iterator[ServicePath]:
                 for node in (node for node in prober.nodes() if node[0] == region):
                     sample = ServiceSample(node, SampleKind.DATABASE, f"Service {database.public_service}")
                     yield ServicePath(sample, "connect", address, database.sql_port)
+
+
+def exchange_payloads(
+    cluster: Cluster, source: ProbePod, database: DatabasePlan, targets: Sequence[tuple[MemberPod, int]]
+) -> tuple[PayloadExchange, ...]:
+    """Exchange full-size segments with each (database pod, port). Raises ProbeError."""
+    requests = [{"address": str(pod.address), "port": port, **payload_request(database, port)} for pod, port in targets]
+    operation = {"op": "payloads", "targets": requests, "timeout": TIMEOUT_S}
+    results = run_operation(cluster, source, operation, within=AGENT_TIMEOUT)["targets"]
+    node = source.region, source.node
+    return tuple(
+        PayloadExchange(
+            NodePair(node, (pod.region, pod.node)), pod.name, port, tuple(PayloadAttempt(**a) for a in each)
+        )
+        for (pod, port), each in zip(targets, results, strict=True)
+    )
 
 
 def payload_request(database: DatabasePlan, port: int) -> dict[str, Any]:

@@ -1,15 +1,18 @@
-"""Collect the fact families "idle" and "conntrack": connections held through the run, and the nodes' state tables."""
+"""Collect the fact families "idle" and "conntrack": probes that last through the run, and the nodes' state tables."""
 
 from __future__ import annotations
 
 import time
 from datetime import timedelta
+from itertools import groupby
+from operator import itemgetter
 
 from meshproof.analysis.reachability.node_pairs import plan_pairs
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import Conntrack, ConntrackTable, Gap, IdleConnections, IdleSample, NodePair
+from meshproof.model.facts import Conntrack, ConntrackTable, Gap, HeartbeatSample, IdleConnections, IdleSample, NodePair
+from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.reachability.pairs import PairProber, Results
+from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber, Results
 from meshproof.probes.runtime.agent_client import Operation, run_operation
 from meshproof.probes.runtime.deploy import POD_TTL
 from meshproof.probes.runtime.mesh import Mesh
@@ -18,17 +21,26 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 TIMEOUT_S = 3.5
 """Allows for four retransmissions of data, or two of a SYN."""
 
+MAX_HEARTBEATS = 128
+"""Node pairs. Up to 21 nodes in each of three regions, they include every node."""
+
+MIN_LOST_BEATS = 4
+"""Random loss of 1% in each direction loses this many in a row once in a week."""
+
+BEAT_BYTES = 2 * PACKET_BYTES
 AGENT_TIMEOUT = timedelta(seconds=20)
 SETTINGS = ("count", "max", "tcp_timeout_established", "tcp_loose")
 
 
 def open_idle_connections(mesh: Mesh, probe_set: ProbeSet) -> float:
-    """Make the agents hold idle connections, unless they do already. Return the age of the newest, in seconds.
+    """Start the idle connections and the heartbeat, unless that is done. Return the age of the newest, in seconds.
 
     Nodes are connected as well as pods, because a middlebox does not see the connections inside a tunnel. Errors are
     left to `observe_idle`.
     """
-    held = _hold(PairProber(mesh, probe_set), check=False)
+    prober = PairProber(mesh, probe_set)
+    _beat(prober, check=False)
+    held = _hold(prober, check=False)
     return min((float(results[0].get("age", 0)) for _, results in held), default=0.0)
 
 
@@ -44,14 +56,39 @@ def observe_idle(mesh: Mesh, probe_set: ProbeSet) -> IdleConnections:
         if not prober.failed("idle connections", pairs[0], results)
         for pair, result in zip(pairs, results[1]["targets"], strict=True)
     ]
-    return IdleConnections(tuple(samples), tuple(prober.gaps))
+    beats = tuple(
+        HeartbeatSample(pair, result["sent"], result["answered"], tuple(map(tuple, result["blackouts"])))
+        for pairs, results in _beat(prober, check=True)
+        if not prober.failed("heartbeat", pairs[0], results)
+        for pair, result in zip(pairs, results[0]["targets"], strict=True)
+    )
+    return IdleConnections(tuple(samples), tuple(prober.gaps), beats, BEAT_BYTES * sum(each.sent for each in beats))
+
+
+def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:
+    """Start or end the heartbeat between each of the first nodes and one node of every other region."""
+    regions = [list(nodes) for _, nodes in groupby(sorted(prober.nodes()), key=itemgetter(0))]
+    count = max(1, MAX_HEARTBEATS // max(1, len(regions) * (len(regions) - 1)))
+    planned = plan_pairs((node for nodes in regions for node in nodes[:count]), peers=1)
+
+    def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+        start = {
+            "addresses": [str(prober.pod(pair.target).address) for pair in pairs],
+            "interval": HEARTBEAT_INTERVAL_S,
+            "limit": prober.affordable("heartbeat", BEAT_BYTES * len(planned)),
+            "min_lost": MIN_LOST_BEATS,
+            "lifetime": POD_TTL.total_seconds(),
+        }
+        return [{"name": f"{source.name}-beat"} | ({"op": "check"} if check else {"op": "heartbeat", **start})]
+
+    return prober.run("heartbeat", planned, operations, AGENT_TIMEOUT)
 
 
 def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:
     def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
         name, targets = f"{source.name}-idle", [prober.target(pair, "sink") for pair in pairs]
         hold = {"name": name, "targets": targets, "timeout": TIMEOUT_S, "lifetime": POD_TTL.total_seconds()}
-        return [{"op": "hold_idle", **hold}, *([{"op": "check_idle", "name": name}] if check else [])]
+        return [{"op": "hold_idle", **hold}, *([{"op": "check", "name": name}] if check else [])]
 
     planned = plan_pairs(prober.nodes())
     return prober.run("idle connections", planned + prober.between_hosts(planned), operations, AGENT_TIMEOUT)

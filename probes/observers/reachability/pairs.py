@@ -25,7 +25,8 @@ SHARES = {
     "throughput ratio": 0.1,
     "latency": 0.03,
     "loss": 0.12,
-    "loss repeats": 0.06,
+    "loss repeats": 0.03,
+    "heartbeat": 0.03,
     "database ports": 0.1,
 }
 """The part of `traffic_limit` for each measurement. Fixed shares need no coordination between fact families."""

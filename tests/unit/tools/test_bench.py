@@ -17,15 +17,13 @@ from meshproof.lab.tools.bench_relay import delayed_environment
 def test_ratio_is_above_one_for_an_improvement() -> None:
     results = bench.Bench(
         "aws-calico",
-        before={"suites_s": [30.0, 50.0, 36.0], "probes_per_s": [6000.0]},
-        after={"suites_s": [12.0], "probes_per_s": [9000.0], "kubeadm_up_s": [91.0], "epoll_per_s": [9500.0]},
+        before={"suites_s": [30.0, 50.0, 36.0]},
+        after={"suites_s": [12.0], "kubeadm_up_s": [91.0]},
     )
     metrics = bench.as_data(results, {})["metrics"]
     assert {key: (row.get("ratio"), row.get("met")) for key, row in metrics.items()} == {
         "suites_s": (3.0, True),
-        "probes_per_s": (1.5, None),
         "kubeadm_up_s": (None, False),
-        "epoll_per_s": (None, None),
     }
 
 

@@ -15,6 +15,7 @@ from meshproof.model.facts import (
     ConntrackTable,
     DatabasePorts,
     DatabaseRoutes,
+    HeartbeatSample,
     IdleConnections,
     IdleSample,
     LossSample,
@@ -126,7 +127,7 @@ def loss(changed, **values):
     ],
 )
 def test_loss_is_violated_only_if_significant(changed, values, expected):
-    assert result(test_loss_within_budget(PLAN, loss(changed, **values))) == expected
+    assert result(test_loss_within_budget(PLAN, loss(changed, **values), IdleConnections())) == expected
 
 
 @pytest.mark.parametrize(("delayed", "expected"), [(0, (VIOLATED, [X[1]])), (12, (MET, []))])
@@ -253,7 +254,9 @@ def test_idle_connections_that_only_one_side_opened_die(size):
 
 
 def test_handshakes_that_only_one_side_starts_are_lost():
-    assert result(test_loss_within_budget(PLAN, loss(lambda p: p.regions == (A, B), delayed=12))) == (
+    assert result(
+        test_loss_within_budget(PLAN, loss(lambda p: p.regions == (A, B), delayed=12), IdleConnections())
+    ) == (
         VIOLATED,
         [f"{A} -> {B}"],
     )
@@ -263,7 +266,10 @@ def test_one_stuck_flow_does_not_hide_lost_datagrams():
     facts = loss(lambda p: X in (p.source, p.target), lost_datagrams=12)
     stuck = (replace(each, stuck=(40000,)) if each.pair.source == X else each for each in facts.samples)
     facts = PacketLoss(tuple(stuck))
-    assert (test_every_source_port_works(PLAN, facts).outcome, result(test_loss_within_budget(PLAN, facts))) == (
+    assert (
+        test_every_source_port_works(PLAN, facts).outcome,
+        result(test_loss_within_budget(PLAN, facts, IdleConnections())),
+    ) == (
         MET,
         (VIOLATED, [X[1]]),
     )
@@ -288,3 +294,18 @@ def test_server_that_closes_before_a_full_size_segment_proves_nothing(acked, out
     )
     assert verdict.outcome is outcome
     assert outcome is not MET or "does not fill a segment" in str(verdict)
+
+
+@pytest.mark.parametrize(
+    ("interrupted", "expected", "remarks"),
+    [
+        (lambda p: set(p.regions) == {A, B}, (VIOLATED, [f"{A} <-> {B}"]), 0),
+        (lambda p: X in (p.source, p.target), (VIOLATED, [X[1]]), 0),
+        (lambda p: p.source == X, (MET, []), 2),
+    ],
+)
+def test_blackout_needs_both_ends(interrupted, expected, remarks):
+    pairs = plan_pairs(nodes(4, 4, 4), peers=1)
+    beats = tuple(HeartbeatSample(p, 600, 590, ((0.0, 8),) if interrupted(p) else ()) for p in pairs)
+    verdict = test_loss_within_budget(PLAN, loss(lambda _: False), IdleConnections(heartbeats=beats))
+    assert (result(verdict), len(verdict.warnings)) == (expected, remarks)

@@ -11,6 +11,7 @@ from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.postgresql import connect, observation, patroni
+from meshproof.probes.runtime.clocks import estimate_clock_offset
 from tests.topologies import aws_calico
 
 NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)
@@ -185,6 +186,9 @@ class Clock:
     def time(self):
         return self.now
 
+    def sleep(self, seconds):
+        self.now += seconds
+
     def query(self, text, *, within):
         server_time = self.now + self.ahead
         self.now += next(self.delays)
@@ -199,7 +203,7 @@ class Clock:
         (1.0, [0.8, 0.002], 1.0),
         (0.0, [0.2, 0.1, *[0.2] * 8], -0.05),
         (0.0, [*[0.8] * 20, 0.1], -0.05),
-        (0.0, [0.8] * 30, None),
+        (0.0, [0.8] * 60, None),
     ],
 )
 def test_clock_offset_uses_fastest_sample(monkeypatch, ahead, delays, offset):
@@ -216,3 +220,7 @@ def test_follows_a_replaced_pod(responses):
     assert "cockroachdb-old" in adapter.unhealthy_reason()
     pods[0] = "cockroachdb-new"
     assert adapter.unhealthy_reason() == ""
+
+
+def test_clock_offset_combines_the_fastest_request_and_the_fastest_response():
+    assert estimate_clock_offset([(0, 1.01, 0.9), (2, 3.89, 2.9)]) == pytest.approx((1, 0.01))

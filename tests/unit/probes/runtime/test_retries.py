@@ -139,5 +139,11 @@ def test_cancelled_run_does_not_wait_for_the_server():
     assert attempts_until_given_up(policy) == ATTEMPTS
 
 
+def test_throttled_request_is_not_waited_for_after_the_deadline_of_the_run():
+    policy = RequestPolicy()
+    policy.deadline = 0
+    assert attempts_until_given_up(policy, ApiError("east", "GET /", 429, "", retry_after=1)) == ATTEMPTS
+
+
 def test_excessive_retry_after_ends_the_request():
     assert attempts_until_given_up(RequestPolicy(), ApiError("east", "GET /", 429, "", retry_after=3600)) == 1

@@ -274,3 +274,25 @@ def test_the_join_list_names_all_pods_of_all_regions(cilium):
 def test_public_load_balancer_is_an_internet_target(cilium, address, queried):
     targets, _ = outside_targets(CloudNetworks(()), {"eastus": list_with_load_balancer(cilium, ip=address)})
     assert (("eastus", IPv4Address(address), 53) in targets) is queried
+
+
+@pytest.mark.parametrize(
+    ("rounds", "seconds", "disturbed"),
+    [
+        ([(2, 2)] * 6 + [(0.1, 0.2)], 0.2, False),
+        ([(0.1, 2)] * 3 + [(0.1, 0.2)], 0.2, False),
+        ([(0.1, 2)] * 4, 2, False),
+        ([(2, 2)] * 11, 2, True),
+    ],
+    ids=["busy-servers", "late-at-first", "always-late", "always-busy"],
+)
+def test_late_response_is_taken_again_until_it_is_undisturbed(rounds, seconds, disturbed):
+    latencies = iter(rounds)
+
+    def send(queries):
+        latency = next(latencies)
+        return [DnsResponse(*[None] * 9, ProbeOutcome.OPEN, "NXDOMAIN", seconds=latency[each]) for each in queries]
+
+    response = query_with_retry(send, lambda: [0, 1], 1.0)[1]
+    assert (response.seconds, bool(response.repetition.control_failure)) == (seconds, disturbed)
+    assert next(latencies, None) is None
