@@ -13,11 +13,14 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import timedelta
 from itertools import pairwise
+from typing import TYPE_CHECKING
 
 from meshproof.model.facts import CrossRegionRead
 from meshproof.model.facts.repetition import Repetition
 from meshproof.probes.database.interface import DatabaseError
-from meshproof.probes.database.session import SqlSession
+
+if TYPE_CHECKING:  # psycopg is slow to load, and every process imports the observers
+    from meshproof.probes.database.session import SqlSession
 
 ROW_BYTES = 256 << 10
 """About 30 jumbo frames. The content is random, so compression leaves at least half of them."""
