@@ -1,4 +1,4 @@
-"""Write a 256 KiB row in each region and read it in the next (NET-MTU-010).
+"""Write a large row in each region and read it in the next (NET-MTU-010).
 
 Unlike a small statement, such a row needs full-size packets between client, leaseholder and replicas, so it exposes
 PMTU black holes.
@@ -22,8 +22,8 @@ from meshproof.probes.database.interface import DatabaseError
 if TYPE_CHECKING:  # psycopg is slow to load, and every process imports the observers
     from meshproof.probes.database.session import SqlSession
 
-ROW_BYTES = 256 << 10
-"""About 30 jumbo frames. The content is random, so compression leaves at least half of them."""
+ROW_BYTES, FIRST_ROW_BYTES = 4 << 20, 1 << 20
+"""The smaller row suffices if it takes no more than its share of `TIMEOUT`."""
 
 CONTROL_BYTES = 16
 
@@ -48,7 +48,10 @@ def probe_large_rows(
     """
     working = {(read.written_in, read.read_in) for read in small if read.seen}
     for pair in pairwise((*regions, regions[0])):
-        first = _probe_row(*pair, sessions, ROW_BYTES)
+        started = time.monotonic()
+        first = _probe_row(*pair, sessions, FIRST_ROW_BYTES)
+        if first.seen and time.monotonic() - started > TIMEOUT.total_seconds() * FIRST_ROW_BYTES / ROW_BYTES:
+            first = _probe_row(*pair, sessions, ROW_BYTES)
         yield _repeat(first, connect) if first.seen is None and pair in working else first
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from meshproof.model.facts import CrossRegionRead
 from meshproof.model.facts.repetition import Repetition
+from meshproof.probes.database import large_rows
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.large_rows import ROW_BYTES, probe_large_rows
 from meshproof.probes.observers.formation import database
@@ -59,3 +60,10 @@ def test_slow_connection_of_the_runner_fails_the_control(monkeypatch, pod, secon
         Mock(cluster=lambda _: pod), probes, first_row(Mock(return_value=Session(1000)))
     )
     assert (pod.execs, bool(row.repetition.control_failure)) == (1, control_fails)
+
+
+@pytest.mark.parametrize(("seconds", "size"), [(3, large_rows.FIRST_ROW_BYTES), (4, ROW_BYTES)])
+def test_full_size_is_written_only_if_the_first_row_is_slow(monkeypatch, seconds, size):
+    clock = SimpleNamespace(monotonic=count(step=seconds / 3).__next__)
+    monkeypatch.setattr(large_rows, "time", clock)
+    assert next(probe_large_rows("ab", dict.fromkeys("ab", Session(ROW_BYTES)), None, [])).size == size
