@@ -1,16 +1,11 @@
 """Add a round-trip time between the runner and a lab's API servers, with a TCP relay on loopback.
 
-    python -m meshproof.lab.tools.bench_relay ENVIRONMENT_FILE [MILLISECONDS]
-
-This prints the path of an environment file that uses the relay, and runs until it is interrupted. Unlike netem, the
-relay needs no kernel module. It delays the handshake and the data, but does not model congestion control.
+Unlike netem, it needs no kernel module. It delays the handshake and the data, but does not model congestion control.
 """
 
 from __future__ import annotations
 
 import asyncio
-import signal
-import sys
 import tempfile
 import threading
 from collections.abc import Iterator
@@ -100,11 +95,3 @@ def delayed_environment(environment: Path, round_trip: timedelta = ROUND_TRIP) -
             thread.join()
             for server in servers:
                 server.close()
-
-
-if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    added = timedelta(milliseconds=float(sys.argv[2])) if sys.argv[2:] else ROUND_TRIP
-    with suppress(KeyboardInterrupt), delayed_environment(Path(sys.argv[1]), added) as path:
-        print(path, flush=True)
-        signal.pause()

@@ -84,7 +84,6 @@ class Batch:
         return {
             "kind": self.kind,
             "count": len(self.targets),
-            "policy": {"window": self.window, "timeout": self.timeout, "tries": self.tries},
             "rtt_us": self.rtt,
             "columns": {name: encode_column(values) for name, values in columns.items()},
         }

@@ -26,7 +26,6 @@ class Listeners(Daemon):
     def __init__(self, spec: dict[str, Any]) -> None:
         super().__init__(spec)
         self.identity = spec["identity"].encode("ascii")
-        self.received = 0
         self.seen: dict[str, dict[str, int]] = {"tcp": {}, "udp": {}, "sink": {}, "marked": {}}
         self.waiters: list[tuple[socket.socket, str, int]] = []
         self.ports: dict[str, list[int]] = {}
@@ -111,7 +110,6 @@ class Listeners(Daemon):
                 data = connection.recv(1 << 18)
                 total[0] += len(data)
                 if not data:
-                    self.received += total[0]
                     connection.send(b"%d\n" % total[0])
                     self.disconnect(connection)
                     return
@@ -148,12 +146,7 @@ class Listeners(Daemon):
 
     def state(self) -> dict[str, Any]:
         """Return the bound `ports` and, in `seen`, the counts by listener kind and peer address or mark."""
-        return {
-            "ports": self.ports,
-            "seen": self.seen,
-            "sink_bytes": self.received,
-            "seconds_left": self.deadline - time.monotonic(),
-        }
+        return {"ports": self.ports, "seen": self.seen}
 
 
 def listen(operation: dict[str, Any], deadline: float) -> dict[str, Any]:

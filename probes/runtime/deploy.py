@@ -104,17 +104,8 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
             gaps.append(Gap(pod.region, f"probe pod {pod.name} on node {pod.node}", str(outcome)))
         else:
             created.append(pod)
-    namespace = mesh.fleet.probe_namespace
-    separate = tuple(region for region in mesh.regions if client_namespace(mesh.fleet, region) != namespace)
     probe_set = ProbeSet(
-        run,
-        namespace,
-        expires,
-        tuple(created),
-        tuple(created_namespaces),
-        tuple(gaps),
-        ttl=ttl,
-        separate_clients=separate,
+        run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl
     )
     if not created:
         with suppress(ProbeError):
@@ -133,15 +124,13 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
         return probe_set
     ready: list[ProbePod] = []
     gaps = list(probe_set.gaps)
-    retries = probe_set.retries
     for region, outcome in mesh.each_region(lambda cluster: _start_region(cluster, probe_set, within)):
         if isinstance(outcome, ProbeError):
             gaps.append(Gap(region, "probe pods", str(outcome)))
             continue
         for pod, listening in outcome:
-            if isinstance(listening, _ReadyPod):
-                ready.append(listening.pod)
-                retries += listening.retries
+            if isinstance(listening, ProbePod):
+                ready.append(listening)
             else:
                 gaps.append(Gap(region, f"probe pod {pod.name} on node {pod.node}", listening))
     if not ready:
@@ -149,7 +138,7 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
         raise ProbeError(f"no probe pod became ready (timeout {within.total_seconds():g} s): {reason}")
     order = {pod.identity: index for index, pod in enumerate(probe_set.pods)}
     ready.sort(key=lambda pod: order[pod.identity])
-    return replace(probe_set, pods=tuple(ready), gaps=tuple(gaps), retries=retries)
+    return replace(probe_set, pods=tuple(ready), gaps=tuple(gaps))
 
 
 def restore(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
@@ -327,12 +316,6 @@ class _PreparedCluster:
     to_enter: set[str]
 
 
-@dataclass(frozen=True)
-class _ReadyPod:
-    pod: ProbePod
-    retries: int
-
-
 def _prepare(fleet: Fleet, cluster: Cluster) -> _PreparedCluster:
     nodes: list[str] = []
     unready: list[str] = []
@@ -347,13 +330,15 @@ def _prepare(fleet: Fleet, cluster: Cluster) -> _PreparedCluster:
 
 def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, may_enter: bool) -> Iterable[ProbePod]:
     """Yield the probe pods of a node."""
+    namespace = client_namespace(fleet, region)
+    shared = namespace == fleet.probe_namespace
     for number in range(1, per_node + 1):
-        yield ProbePod(region, node, fleet.probe_namespace, pod_name(run, node, str(number)), on_host=False)
+        yield ProbePod(region, node, fleet.probe_namespace, pod_name(run, node, str(number)), False, is_client=shared)
     if Capability.NODE_PROBES in fleet.capabilities:
         yield ProbePod(
             region, node, fleet.probe_namespace, pod_name(run, node, "host"), on_host=True, may_enter=may_enter
         )
-    if (namespace := client_namespace(fleet, region)) != fleet.probe_namespace:
+    if not shared:
         yield ProbePod(region, node, namespace, pod_name(run, node, "client"), on_host=False, client_only=True)
 
 
@@ -391,7 +376,7 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
     }
 
 
-def _start_region(cluster: Cluster, probe_set: ProbeSet, within: timedelta) -> list[tuple[ProbePod, _ReadyPod | str]]:
+def _start_region(cluster: Cluster, probe_set: ProbeSet, within: timedelta) -> list[tuple[ProbePod, ProbePod | str]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
     start = partial(_start_listeners, ttl=ttl)
@@ -449,7 +434,7 @@ def start_when_ready(
     return outcomes
 
 
-def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> _ReadyPod:
+def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> ProbePod:
     operation: Operation = {
         "op": "listen",
         "name": pod.listener_name,
@@ -460,12 +445,11 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> _Rea
         "sink": [SINK_PORT],
         "lifetime": ttl.total_seconds(),
     }
-    run = run_agent(cluster, pod.namespace, pod.name, [operation])
-    result = run.operations[0]
+    result = run_agent(cluster, pod.namespace, pod.name, [operation]).operations[0]
     if "error" in result:
         raise ProbeError(f"{pod.identity}: {result['error']}")
     ports = {kind: bound[0] for kind, bound in result["ports"].items()}
-    return _ReadyPod(replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"]), run.retries)
+    return replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"])
 
 
 @dataclass(frozen=True)

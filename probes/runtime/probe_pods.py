@@ -28,6 +28,7 @@ class ProbePod:
         client_only: it runs in the client role's namespace, and only connects to the database.
         may_enter: it uses hostNetwork and may enter the network namespaces of the node's pods.
         workload: the name of the pod in whose network namespace it acts; see `inside`.
+        is_client: False in a region that has `client_only` pods instead.
     """
 
     region: str
@@ -44,6 +45,7 @@ class ProbePod:
     client_only: bool = False
     may_enter: bool = False
     workload: str = ""
+    is_client: bool = True
 
     def inside(self, name: str, address: IPv4Address, ipv6_address: IPv6Address | None = None) -> ProbePod:
         """Return this pod acting in the network namespace of a pod on its node, without listeners. See `may_enter`."""
@@ -117,9 +119,7 @@ class ProbeSet:
         pods: the ready pods; before `wait_ready`, the created ones.
         created_namespaces: regions whose probe namespace was created by a run, and is deleted by the last one.
         gaps: nodes that have no probe, and why.
-        retries: the number of exec retries during startup.
         ttl: the pods' lifetime.
-        separate_clients: regions in which only the `client_only` pods have the client role.
     """
 
     run: str
@@ -128,9 +128,7 @@ class ProbeSet:
     pods: tuple[ProbePod, ...]
     created_namespaces: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
-    retries: int = 0
     ttl: timedelta = POD_TTL
-    separate_clients: tuple[str, ...] = ()
 
     def on_pods(self) -> tuple[ProbePod, ...]:
         """Return the probes in the pod network."""
@@ -138,8 +136,7 @@ class ProbeSet:
 
     def clients(self) -> tuple[ProbePod, ...]:
         """Return the probes from which to connect to the database."""
-        in_pods = (pod for pod in self.pods if not pod.on_host)
-        return tuple(pod for pod in in_pods if pod.client_only == (pod.region in self.separate_clients))
+        return tuple(pod for pod in self.pods if pod.is_client and not pod.on_host)
 
     def on_hosts(self) -> tuple[ProbePod, ...]:
         """Return the hostNetwork probes."""

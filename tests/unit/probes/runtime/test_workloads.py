@@ -42,8 +42,7 @@ def test_only_the_host_pod_of_a_workload_node_may_enter(may_enter):
 def test_clients_run_in_a_namespace_of_their_role(namespaces, expected):
     fleet = fleet_with(namespaces=namespaces, service_account="app" if namespaces else "")
     pods = manifests(fleet)
-    separate = () if expected == "meshproof" else (REGION,)
-    (client,) = ProbeSet("run", "meshproof", "", tuple(pods), separate_clients=separate).clients()
+    (client,) = ProbeSet("run", "meshproof", "", tuple(pods)).clients()
     assert client.namespace == expected
     assert pods[client]["spec"].get("serviceAccountName") == ("app" if namespaces else None)
     assert {pod.namespace for pod, manifest in pods.items() if "app" in manifest["metadata"]["labels"]} == {expected}
