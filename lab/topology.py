@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import combinations
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
@@ -21,14 +21,19 @@ from meshproof.model.plan import (
     REFLECTOR_LABEL,
     AllowedFlow,
     Budgets,
+    Cloud,
     Cni,
+    CniSettings,
     DatabasePlan,
+    DnsPlan,
     EgressTarget,
     Encapsulation,
+    Engine,
     Plan,
     PolicyPlan,
     PolicyRole,
     RegionPlan,
+    RouteReflectors,
     UnderlayPlan,
     Waiver,
 )
@@ -95,7 +100,8 @@ ADMIN_ADDRESS = IPv4Address("198.51.100.20")
 UNAUTHORIZED_ADDRESS = IPv4Address("198.51.100.66")
 """An internet address that no security group allows."""
 
-AWS, AZURE = "aws", "azure"
+AWS: Cloud = "aws"
+AZURE: Cloud = "azure"
 _PUBLIC_ADDRESSES = IPv4Network("198.18.0.0/16")
 """Part of the RFC 2544 benchmarking block; each region has a /24."""
 
@@ -234,7 +240,7 @@ class LabTopology:
     """
 
     profile: str
-    cloud: str
+    cloud: Cloud
     cni: Cni
     name: str
     regions: tuple[LabRegion, ...]
@@ -324,10 +330,13 @@ class LabTopology:
         return Plan(
             name=self.name,
             profile=self.profile,
-            cni=self.cni,
-            encapsulation=self.encapsulation,
+            cni_settings=CniSettings(
+                self.cni,
+                self.encapsulation,
+                services_routed=self.cni is not Cni.CILIUM_CLUSTERMESH,
+                federation=(self.cni is Cni.CALICO_BGP and self.policy_peers is PolicyPeers.FEDERATION) or None,
+            ),
             regions=tuple(region.plan for region in self.regions),
-            services_routed=self.cni is not Cni.CILIUM_CLUSTERMESH,
             budgets=Budgets(
                 dns_change=_DNS_CHANGE,
                 rejoin=3 * _REJOIN if self.real_cni else _REJOIN,  # real agents take minutes after a reboot
@@ -336,7 +345,7 @@ class LabTopology:
                 rtt_spread=Budgets.rtt_spread if self.wide_area else timedelta(milliseconds=5),
             ),
             database=DatabasePlan(
-                engine=self.engine,
+                engine=cast(Engine, self.engine),
                 namespaces=tuple((each.name, OPERATOR_NAMESPACE if operator else each.name) for each in self.regions),
                 operator=operator,
                 replicas=replicas,
@@ -352,21 +361,20 @@ class LabTopology:
             underlay=UnderlayPlan(
                 cloud=self.cloud, path_mtu=self.node_mtu, administrators=(IPv4Network((ADMIN_ADDRESS, 32)),)
             ),
-            external_name=_EXTERNAL_NAME,
+            dns=DnsPlan(external_name=_EXTERNAL_NAME),
             bulk_bytes=_BULK_BYTES,
-            federation=self.cni is Cni.CALICO_BGP and self.policy_peers is PolicyPeers.FEDERATION,
             embedded_etcd=False,  # unlike the published Azure environment, the lab does not run k3s
         )
 
 
 DCS_ROLE = "store"
 POLICY = PolicyPlan(
-    roles=(
-        PolicyRole(DATABASE, "app", "cockroachdb"),
-        PolicyRole(CLIENT, "app", "cockroachdb-client"),
-        PolicyRole(DCS_ROLE, "app", "database-store"),
+    all_roles=(
+        PolicyRole(DATABASE, "app=cockroachdb"),
+        PolicyRole(CLIENT, "app=cockroachdb-client"),
+        PolicyRole(DCS_ROLE, "app=database-store"),
     ),
-    allow=(
+    all_flows=(
         AllowedFlow(DATABASE, DATABASE, DatabasePlan().ports),
         AllowedFlow(CLIENT, DATABASE, DatabasePlan().ports),
         AllowedFlow(DATABASE, DCS_ROLE, (2379,), same_region=True),
@@ -377,7 +385,7 @@ POLICY = PolicyPlan(
 
 def policy_in(*namespaces: str) -> PolicyPlan:
     """Return `POLICY` with every role limited to the namespaces, as the policy add-on requires."""
-    return replace(POLICY, roles=tuple(replace(role, namespaces=namespaces) for role in POLICY.roles))
+    return replace(POLICY, all_roles=tuple(replace(role, namespaces=namespaces) for role in POLICY.roles))
 
 
 class TopologyBuilder(Protocol):
@@ -546,16 +554,15 @@ def _aws_region(index: int, node_count: int) -> LabRegion:
     service_cidr = IPv4Network(f"172.{20 + index}.0.0/16")
     plan = RegionPlan(
         name=name,
-        network=IPv4Network(f"10.{index}.0.0/16"),
-        node_cidr=IPv4Network(f"10.{index}.1.0/24"),
-        pod_cidr=pod_cidr,
+        networks=(IPv4Network(f"10.{index}.0.0/16"),),
+        node_cidrs=(IPv4Network(f"10.{index}.1.0/24"),),
+        pod_cidrs=(pod_cidr,),
         service_cidr=service_cidr,
-        dns_address=service_cidr[10],
         node_count=node_count,
         block_size=CALICO_BLOCK_SIZE,
         as_number=FIRST_ASN + index,
         cluster_id=f"244.0.0.{index + 1}",
-        route_reflector_selector=f"{REFLECTOR_LABEL}=true",
+        route_reflectors=RouteReflectors(f"{REFLECTOR_LABEL}=true"),
     )
     blocks = _blocks(plan)
     return LabRegion(index, plan, tuple(_aws_node(index, plan, number, blocks) for number in _node_numbers(node_count)))
@@ -579,9 +586,7 @@ def _aws_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Ne
 
 
 def _native_region(aws: LabRegion) -> LabRegion:
-    plan = replace(
-        aws.plan, block_size=NATIVE_BLOCK_SIZE, as_number=None, cluster_id=None, route_reflector_selector=None
-    )
+    plan = replace(aws.plan, block_size=NATIVE_BLOCK_SIZE, as_number=None, cluster_id=None, route_reflectors=None)
     nodes = (
         replace(node, block=block, tunnel_address=block[1], is_reflector=False)
         for node, block in zip(aws.nodes, _blocks(plan), strict=False)
@@ -592,7 +597,7 @@ def _native_region(aws: LabRegion) -> LabRegion:
 def _operator_region(base: LabRegion) -> LabRegion:
     """Add a cluster domain and two subnets. With two nodes, each of three regions leaves another subnet empty."""
     subnets = tuple(IPv4Network(f"10.{base.index}.{zone}.0/24") for zone in (1, 2, 3))
-    plan = replace(base.plan, secondary_node_cidrs=subnets[1:], cluster_domain=f"cluster.{base.name}")
+    plan = replace(base.plan, node_cidrs=subnets, cluster_domain=f"cluster.{base.name}")
     nodes = (
         replace(node, address=subnets[position % len(subnets)][9 + node.number])
         for position, node in enumerate(base.nodes, base.index)
@@ -605,11 +610,10 @@ def _azure_region(index: int, node_count: int) -> LabRegion:
     service_cidr = IPv4Network("10.43.0.0/16")  # k3s' default, in every cluster
     plan = RegionPlan(
         name=name,
-        network=IPv4Network(f"10.{index + 1}.0.0/16"),
-        node_cidr=IPv4Network(f"10.{index + 1}.1.0/24"),
-        pod_cidr=IPv4Network(f"10.{index + 10}.0.0/16"),
+        networks=(IPv4Network(f"10.{index + 1}.0.0/16"),),
+        node_cidrs=(IPv4Network(f"10.{index + 1}.1.0/24"),),
+        pod_cidrs=(IPv4Network(f"10.{index + 10}.0.0/16"),),
         service_cidr=service_cidr,
-        dns_address=service_cidr[10],
         node_count=node_count,
         block_size=CILIUM_BLOCK_SIZE,
         cluster_id=str(index + 1),

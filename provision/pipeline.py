@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from meshproof.model.fleet import ClusterHandle
-from meshproof.model.plan import Cni
+from meshproof.model.plan import CloudOutageSettings, Cni
 from meshproof.provision.addons.stage import (
     check_addons,
     check_node_counts,
@@ -21,7 +21,6 @@ from meshproof.provision.addons.stage import (
 )
 from meshproof.provision.bootstrap.cluster import bootstrap, validate
 from meshproof.provision.cluster_spec import ClusterSpec, Host
-from meshproof.provision.environment.sections.outages import CloudOutageSettings
 from meshproof.provision.environment.sections.provider import (
     AttachSettings,
     AwsSettings,
@@ -146,14 +145,12 @@ class Pipeline:
     def attached(self) -> Environment:
         """Return the environment to attach to once it is provisioned. `state.read_nodes` replaces its `ssh` section."""
         environment, settings = with_database_access(self.environment, self.state.path), self.settings
-        regions = (r.model_copy(update={"kubeconfig": self.state.kubeconfig(r.name)}) for r in environment.regions)
-        update: dict[str, object] = {"provider": AttachSettings(), "regions": tuple(regions), "ssh": None}
-        if isinstance(settings, CloudSettings):
-            cloud = {"cloud": settings.kind, "cloud_facts": settings.kind}
-            update["underlay"] = environment.underlay.model_copy(update=cloud)
-            account = CloudOutageSettings(**settings.model_dump(include={"account", "subscription"}))
-            update["outages"] = environment.outages.model_copy(update={"cloud": account})
-        return environment.model_copy(update=update)
+        if isinstance(settings, AwsSettings | AzureSettings):
+            account = CloudOutageSettings(getattr(settings, "account", None), getattr(settings, "subscription", None))
+            underlay = replace(environment.underlay, cloud_facts=settings.kind)
+            environment = replace(environment, underlay=underlay, outages=replace(environment.outages, cloud=account))
+        regions = tuple(replace(each, kubeconfig=self.state.kubeconfig(each.name)) for each in environment.regions)
+        return replace(environment, provider=AttachSettings(), regions=regions, ssh=None)
 
     def _infrastructure(self) -> Infrastructure:
         if isinstance(self.settings, AwsSettings):
@@ -200,8 +197,7 @@ class Pipeline:
             raise CompoundError("resources are left, and may be billed; `meshproof down FILE` retries", errors)
 
     def _clusters(self, hosts: Mapping[str, tuple[Host, ...]]) -> list[ClusterSpec]:
-        internal = (cidr for r in self.plan.regions for cidr in (r.network or r.node_cidr, r.pod_cidr, r.service_cidr))
-        no_snat = tuple(internal)
+        no_snat = tuple(cidr for r in self.plan.regions for cidr in (*r.underlay_cidrs, *r.pod_cidrs, r.service_cidr))
         return [
             ClusterSpec(
                 region.name,
@@ -228,7 +224,7 @@ class Pipeline:
 
     def _layout(self) -> str:
         regions = [
-            (r.name, r.network, r.node_cidr, r.pod_cidr, r.service_cidr, r.node_count, r.block_size)
+            (r.name, r.networks, r.node_cidrs, r.pod_cidrs, r.service_cidr, r.node_count, r.block_size)
             for r in self.plan.regions
         ]
         fixed = (regions, self.plan.cni.value, self.settings.distribution.value, self.settings.kubernetes_version)

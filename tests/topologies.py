@@ -4,11 +4,11 @@ Unlike the labs, they have three CockroachDB pods per region whatever the node c
 Azure.
 """
 
-from dataclasses import replace
+from dataclasses import fields, replace
 from unittest.mock import patch
 
 from meshproof.lab import topology
-from meshproof.model.plan import Encapsulation
+from meshproof.model.plan import CniSettings, Encapsulation
 
 
 class SampleTopology(topology.LabTopology):
@@ -35,3 +35,10 @@ def azure_cilium(name, *, nodes=3, **options):
 
 
 SAMPLES = {"aws-calico": aws_calico, "azure-cilium": azure_cilium}
+
+
+def vary(plan, **changes):
+    """Like `replace`, but also takes the keys of the `cni` section, with `cni` for its kind."""
+    names = {field.name: field.name for field in fields(CniSettings)} | {"cni": "kind"}
+    cni = {names[name]: changes.pop(name) for name in list(changes) if name in names}
+    return replace(plan, cni_settings=replace(plan.cni_settings, **cni), **changes)

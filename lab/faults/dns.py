@@ -292,7 +292,7 @@ def _upstreams(lab: LabTopology) -> Iterator[Fault]:
         f"{second.name} forwards external names to a resolver that does not exist",
         "NET-DNS-012",
         EditCorefile(second, lambda text: text.replace("/etc/resolv.conf", _UNREACHABLE_RESOLVER)),
-        confirm=_unresolved(second, str(lab.plan.external_name)),
+        confirm=_unresolved(second, str(lab.plan.dns.external_name)),
         follows={"NET-DNS-015"},
     )
     yield _fault(
@@ -307,7 +307,7 @@ def _upstreams(lab: LabTopology) -> Iterator[Fault]:
         f"{second.name} forwards external names to {third.name}",
         "NET-DNS-015",
         EditCorefile(second, lambda text: text.replace("/etc/resolv.conf", " ".join(upstreams))),
-        confirm=_resolves(second, str(lab.plan.external_name)),
+        confirm=_resolves(second, str(lab.plan.dns.external_name)),
     )
     if routed:
         return

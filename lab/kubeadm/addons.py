@@ -9,7 +9,7 @@ import json
 import os
 import shutil
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, get_args
@@ -178,7 +178,7 @@ def install(folder: LabFolder, topology: LabTopology, *addons: Addon) -> None:
         # The nodes' kubectl and Helm, with their caches in the lab's directory.
         tools = Path(KubeadmSettings.read(folder).rootfs, "usr/local/bin")
         os.environ.update(PATH=f"{tools}:{os.environ['PATH']}", HOME=str(folder.path))
-        environment = load_environment(folder.environment).model_copy(update={"addons": chosen})
+        environment = replace(load_environment(folder.environment), addons=chosen)
         regions = [region.name for region in topology.regions]
         clusters = [ClusterHandle(name, str(folder.path / f"{name}.kubeconfig"), name) for name in regions]
         install_addons(environment, clusters, folder.pki, StepRunner(folder.logs, NoProgress()))

@@ -49,7 +49,7 @@ class LabContainer:
     def _start_nodes(self) -> None:
         self._supervisor.start(Daemon("internet", "meshproof.lab.network.internet"))
         self._supervisor.start(
-            Daemon("resolver", "meshproof.lab.network.resolver", (str(self._topology.plan.external_name),))
+            Daemon("resolver", "meshproof.lab.network.resolver", (str(self._topology.plan.dns.external_name),))
         )
         if self._topology.wide_area:
             self._supervisor.start(Daemon("wide-area", "meshproof.lab.network.wide_area", (str(self._folder.path),)))

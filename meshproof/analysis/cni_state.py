@@ -61,7 +61,7 @@ def supports_global_services(federation: Federation) -> bool:
 
 def cilium_kubectl(plan: Plan) -> str:
     """Return the start of a kubectl command for Cilium's namespace."""
-    return f"kubectl -n {plan.cni_namespace or 'kube-system'}"
+    return f"kubectl -n {plan.cni_settings.namespace or 'kube-system'}"
 
 
 def disconnection_cause(message: str) -> str | None:

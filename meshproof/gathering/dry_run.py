@@ -12,8 +12,8 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.nodes import list_nodes
 from meshproof.kube.pods import dry_run_pod
-from meshproof.kube.quantity import parse_quantity
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.quantity import parse_quantity
 from meshproof.probes.observers.policy.pods import matrix_manifests
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.namespace import NAMESPACES, temporary_namespace

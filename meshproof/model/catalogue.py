@@ -118,7 +118,7 @@ class Requirement:
         plan = fleet.plan
         if self.cni and _cni_name(plan.cni) not in self.cni:
             return not_applicable(self.title, f"applies to {' and '.join(self.cni)}; cni.kind is {plan.cni.value}")
-        if self.cloud and plan.underlay.cloud not in ("", self.cloud):
+        if self.cloud and plan.underlay.cloud not in ("other", self.cloud):
             return not_applicable(self.title, f"applies to {self.cloud}; underlay.cloud is {plan.underlay.cloud}")
         return missing_capability_verdict(fleet, self.needs.union(extra_needs))
 

@@ -298,7 +298,8 @@ class Fleet:
             Capability.NATIVE_ROUTING: self.plan.vpc_routes_pods,
             Capability.ENCRYPTION: self.plan.encrypted,
             Capability.PROBE_TRAFFIC: self.plan.underlay.probe_traffic,
-            Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given or (Capability.BGP in given and self.plan.typha),
+            Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given
+            or (Capability.BGP in given and self.plan.has_typha),
             Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,
         }
         absent = {Capability.BGP} if self.plan.bgp is BgpTopology.NONE else set()

@@ -1,12 +1,61 @@
-"""The declared design of an environment: regions, CIDRs, CNI, database, network policy and time budgets."""
+"""The declared design of an environment: regions, CIDRs, CNI, database, network policy and budgets.
+
+Each class is a section of the environment file, and declares its keys with their types and defaults.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import date, timedelta
+from datetime import timedelta
 from enum import Enum
-from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from functools import cached_property
+from ipaddress import IPv4Address, IPv4Network
+from typing import Annotated, Any, Literal, cast
+
+from meshproof.model.cidr import ADDRESS_BITS, overlaps
+from meshproof.model.section import Filled, FromMapping, InvalidValueError, NotAKey, Notation, Section, derived, setting
+from meshproof.model.values import (
+    Address,
+    AwsAccount,
+    AzureSubscription,
+    Cidr,
+    Cidrs,
+    ClusterId,
+    ClusterName,
+    ContainerPath,
+    Cpu,
+    Day,
+    DnsDomain,
+    DnsLabel,
+    DnsLabels,
+    DnsName,
+    DnsPatterns,
+    Duration,
+    ExternalName,
+    FilePath,
+    Flag,
+    HostPort,
+    Ipv6Cidr,
+    LabelKey,
+    Line,
+    Memory,
+    ObjectName,
+    OptionalCidrs,
+    Port,
+    PortRange,
+    Ports,
+    Ratio,
+    Select,
+    Selector,
+    Soak,
+    SourceCidr,
+    UserName,
+    Word,
+    at_least,
+    between,
+    parse_selector,
+)
 
 REFLECTOR_LABEL = "route-reflector"
 """The node label that is "true" on route reflectors, unless the plan names another."""
@@ -20,6 +69,15 @@ DATABASE = "database"
 
 CLIENT = "client"
 """The policy role of database clients. Probe pods have its labels because they connect to the database."""
+
+SQL_PORT, HTTP_PORT = 26257, 8080
+DNS_HOST = 10
+"""kubeadm and k3s give kube-dns the tenth address of the service CIDR."""
+
+Engine = Literal["cockroachdb", "postgresql"]
+Cloud = Literal["aws", "azure", "gcp", "other"]
+CLOUDS: dict[str, Cloud] = {"aws-calico": "aws", "azure-cilium": "azure"}
+"""The default of `underlay.cloud`, by profile."""
 
 
 class Cni(str, Enum):
@@ -67,91 +125,167 @@ class BgpTopology(str, Enum):
     """BIRD does not run: Felix programs the VXLAN routes."""
 
 
-@dataclass(frozen=True)
-class Budgets:
-    """Thresholds from the `budgets` section of the environment file.
-
-    Attributes:
-        convergence: maximum time for a route announcement or withdrawal to propagate (T-CONV).
-        pod_ready: maximum time until a running pod is reachable from other regions (T-POD).
-        rtt_overhead: maximum pod-to-pod RTT in excess of node-to-node RTT (T-OVH).
-        throughput_ratio: minimum ratio of pod-to-pod to node-to-node throughput (0..1).
-        rto: maximum downtime after the loss of a region.
-        dns_answer: maximum DNS response time, for any RCODE.
-        dns_change: maximum time for a DNS record change to propagate, including caches (T-DNS).
-        clock_offset: maximum clock offset between any two nodes.
-        stall: maximum time without progress in a bulk transfer.
-        rejoin: maximum time until a recovered region is fully replicated (T-HEAL).
-        certificate: minimum remaining validity of every certificate (T-CERT).
-        loss: maximum share of lost packets between pods (0..1).
-        rtt: maximum 99th percentile of the RTT between pods.
-        rtt_spread: maximum median RTT of a node pair in excess of its peers', if that is more than a quarter of theirs.
-        jitter: maximum 90th percentile of a node pair's RTT in excess of its minimum (RFC 5481, 4.2).
-        throughput_mbps: minimum throughput of one connection between pods, in Mbit/s.
-        peer_throughput_ratio: minimum ratio of a node pair's throughput to the median of its peers (0..1).
-        keepalive: the longest TCP keepalive interval of the database and its clients; the default is that of Linux.
-    """
-
-    convergence: timedelta = timedelta(seconds=30)
-    pod_ready: timedelta = timedelta(seconds=15)
-    rtt_overhead: timedelta = timedelta(milliseconds=2)
-    throughput_ratio: float = 0.8
-    rto: timedelta = timedelta(seconds=30)
-    dns_answer: timedelta = timedelta(seconds=1)
-    dns_change: timedelta = timedelta(seconds=40)
-    clock_offset: timedelta = timedelta(milliseconds=250)
-    stall: timedelta = timedelta(seconds=2)
-    rejoin: timedelta = timedelta(minutes=10)
-    certificate: timedelta = timedelta(days=30)
-    loss: float = 0.005
-    rtt: timedelta = timedelta(milliseconds=400)
-    rtt_spread: timedelta = timedelta(milliseconds=10)
-    jitter: timedelta = timedelta(milliseconds=10)
-    throughput_mbps: int = 10
-    peer_throughput_ratio: float = 0.25
-    keepalive: timedelta = timedelta(hours=2)
+DEFAULT_BLOCK_SIZE = {Cni.CALICO_BGP: 26, Cni.CILIUM_CLUSTERMESH: 24, Cni.NATIVE: 24}
+DEFAULT_ENCAPSULATION = {
+    Cni.CALICO_BGP: Encapsulation.IPIP,
+    Cni.CILIUM_CLUSTERMESH: Encapsulation.VXLAN,
+    Cni.NATIVE: Encapsulation.NONE,
+}
 
 
-@dataclass(frozen=True)
-class RegionPlan:
-    """The design of one region and its Kubernetes cluster.
+class Budgets(Section):
+    """Limits that measurements are compared with."""
 
-    Attributes:
-        name: the region name, which also identifies the cluster in facts.
-        node_cidr: the first of `node_cidrs`. Judges use the plural, as with `pod_cidr` and `network`.
-        node_count: the number of nodes; the minimum if `max_node_count` is set (autoscaling).
-        exclude_nodes: labels ("key=value") of nodes that are neither probed nor counted.
-        dns_address: the ClusterIP of kube-dns.
-        block_size: the prefix length of a node's IPAM block (26 for Calico, 24 for Cilium).
-        network: the VPC or VNet CIDR, if declared.
-        as_number: the cluster's ASN (Calico only).
-        cluster_id: the Cilium cluster ID, or the Calico route reflector cluster ID.
-        cluster_name: the Cluster Mesh name (Cilium only).
-        ipv6_pod_cidr: the IPv6 pod CIDR of a dual-stack cluster.
-        route_reflector_selector: the label selector ("key=value") of the route reflector nodes.
-        route_reflector_nodes: their names, as an alternative to the selector.
-        cluster_domain: the DNS domain of the cluster's Services: the kubelet's, or an alias that its DNS also serves.
-        clusterset_id: the cluster's part of pod names under `clusterset.local`, if the database uses those.
-        node_local_dns: the address of NodeLocal DNSCache, if pods query it instead of `dns_address`.
-    """
+    convergence: Duration = setting("time for a route change to reach all nodes", default=timedelta(seconds=30))
+    pod_ready: Duration = setting(
+        "time until a running pod is reachable from the other regions", default=timedelta(seconds=15)
+    )
+    rtt_overhead: Duration = setting("pod-to-pod RTT minus node-to-node RTT", default=timedelta(milliseconds=2))
+    throughput_ratio: Ratio = setting("minimum ratio of pod to node throughput", default=0.8)
+    rto: Duration = setting("recovery time objective for the loss of a region", default=timedelta(seconds=30))
+    dns_answer: Duration = setting("DNS query latency, for any response code", default=timedelta(seconds=1))
+    dns_change: Duration = setting(
+        "propagation time of a DNS record change, including caches", default=timedelta(seconds=40)
+    )
+    clock_offset: Duration = setting("clock offset between any two nodes", default=timedelta(milliseconds=250))
+    stall: Duration = setting("longest pause in a transfer", default=timedelta(seconds=2))
+    rejoin: Duration = setting(
+        "time for a restored region to rejoin the database with all its replicas", default=timedelta(minutes=10)
+    )
+    certificate: Duration = setting("minimum remaining validity of every certificate", default=timedelta(days=30))
+    loss: Ratio = setting("share of lost packets between pods", default=0.005)
+    rtt: Duration = setting("99th percentile of the RTT between pods", default=timedelta(milliseconds=400))
+    rtt_spread: Duration = setting(
+        "median RTT of a node pair minus that of its peers, if over a quarter of theirs",
+        default=timedelta(milliseconds=10),
+    )
+    jitter: Duration = setting(
+        "90th percentile of a node pair's RTT minus its minimum", default=timedelta(milliseconds=10)
+    )
+    throughput_mbps: Annotated[int, between(1, 1000)] = setting(
+        "minimum throughput of one connection between pods, in Mbit/s", default=10
+    )
+    peer_throughput_ratio: Ratio = setting("minimum ratio of a node pair's throughput to its peers'", default=0.25)
+    keepalive: Duration = setting(
+        "longest TCP keepalive interval of the database and its clients", default=timedelta(hours=2)
+    )
 
-    name: str
-    node_cidr: IPv4Network
-    pod_cidr: IPv4Network
-    service_cidr: IPv4Network
-    dns_address: IPv4Address
-    node_count: int
-    block_size: int
-    network: IPv4Network | None = None
-    as_number: int | None = None
-    cluster_id: str | None = None
-    cluster_name: str | None = None
-    route_reflector_selector: str | None = None
-    route_reflector_nodes: tuple[str, ...] = ()
-    ipv6_pod_cidr: IPv6Network | None = None
-    cluster_domain: str = CLUSTER_DOMAIN
-    clusterset_id: str | None = None
-    node_local_dns: IPv4Address | None = None
+
+class RouteReflectors(Section):
+    """The route reflector nodes, selected either by label or by name."""
+
+    label: Selector | None = setting("the reflectors' node label", default=None, example=f"{REFLECTOR_LABEL}=true")
+    nodes: tuple[DnsName, ...] = setting(
+        "the reflectors' node names, instead of a label", default=(), example=["node-1"]
+    )
+
+
+class RegionPlan(Section, kw_only=True):
+    """One region: a VPC and its Kubernetes cluster."""
+
+    name: DnsLabel = setting("the region's name, used in every report", example="us-east-1")
+    context: Word | None = setting("the context in the kubeconfig; by default the region's name", default=None)
+    kubeconfig: FilePath | None = setting("overrides the top-level kubeconfig", default=None)
+    networks: OptionalCidrs = setting(
+        "the VPC or VNet CIDR, or a list; contains node_cidr", default=(), name="network", example="10.0.0.0/16"
+    )
+    node_cidrs: Cidrs = setting(
+        "the subnet of the nodes, a list of subnets, or a CIDR that encloses them",
+        name="node_cidr",
+        example="10.0.1.0/24",
+    )
+    pod_cidrs: Cidrs = setting("the pod CIDR, or a list", name="pod_cidr", example="192.168.0.0/18")
+    service_cidr: Cidr = setting("the service (ClusterIP) CIDR", example="172.20.0.0/16")
+    ipv6_pod_cidr: Ipv6Cidr | None = setting(
+        "the IPv6 pod CIDR of a dual-stack cluster; reachability and policy are then verified over IPv6",
+        default=None,
+        example="fd00:10:1::/56",
+    )
+    dns_address: Annotated[Address, Filled] = setting(
+        "the ClusterIP of kube-dns; by default the tenth address of service_cidr", default=None, example="172.20.0.10"
+    )
+    node_local_dns: Address | None = setting(
+        "the address of NodeLocal DNSCache, if pods query it instead of dns_address",
+        default=None,
+        example="169.254.20.10",
+    )
+    cluster_domain: DnsDomain = setting(
+        "the DNS domain under which all regions resolve the cluster's Services",
+        default=CLUSTER_DOMAIN,
+        example="us-east-1.mesh",
+    )
+    clusterset_id: DnsDomain | None = setting(
+        "with the Multi-Cluster Services API, the ID in POD.ID.SERVICE.NAMESPACE.svc.clusterset.local",
+        default=None,
+        example="us-east-1",
+    )
+    node_count: Annotated[int, between(1, 5000)] = setting(
+        "the expected number of nodes, control plane included", example=4
+    )
+    max_node_count: Annotated[int, between(1, 5000)] | None = setting(
+        "the autoscaler's upper limit; node_count is then the minimum", default=None, example=12
+    )
+    exclude_nodes: tuple[Selector, ...] = setting(
+        "labels of nodes to leave out, in addition to Windows, Fargate and virtual-kubelet nodes",
+        default=(),
+        example=["pool=gpu"],
+    )
+    block_size: Annotated[int, between(8, 32), Filled] = setting(
+        "prefix length of the block of pod addresses that a node owns; "
+        "by default 26 with Calico and 24 otherwise; 32 where each pod gets an address from the VPC",
+        default=None,
+    )
+    other_block_sizes: tuple[Annotated[int, between(8, 32)], ...] = setting(
+        "the block sizes of node pools or IP pools that differ from block_size", default=()
+    )
+    as_number: Annotated[int, between(1, 4294967294)] | None = setting(
+        "the cluster's ASN, which clusters may share (calico-bgp)", default=None, example=64512
+    )
+    cluster_id: ClusterId | None = setting(
+        "the route reflectors' cluster id (calico-bgp) or the Cluster Mesh id, 1 to 511 (cilium-clustermesh)",
+        default=None,
+        example="244.0.0.1",
+    )
+    cluster_name: ClusterName | None = setting(
+        "the cluster's name in the mesh (cilium-clustermesh); by default the region's",
+        default=None,
+        example="crdb-cilium-eastus",
+    )
+    route_reflectors: RouteReflectors | None = setting(
+        f"the route reflector nodes (calico-bgp); by default those labelled {REFLECTOR_LABEL}=true", default=None
+    )
+
+    def __post_init__(self) -> None:
+        """Apply the default of `dns_address`. Validation reports a CIDR that is too small for it."""
+        tenth = self.service_cidr[min(DNS_HOST, self.service_cidr.num_addresses - 1)]
+        self._fill(dns_address=self.dns_address or tenth)
+
+    @property
+    def pod_cidr(self) -> IPv4Network:
+        """The only pod CIDR, for code that creates clusters. Raises ValueError if there are several."""
+        (cidr,) = self.pod_cidrs
+        return cidr
+
+    @property
+    def network(self) -> IPv4Network:
+        """The only one of `underlay_cidrs`, likewise."""
+        (cidr,) = self.underlay_cidrs
+        return cidr
+
+    @property
+    def node_cidr(self) -> IPv4Network:
+        """The first node subnet, for code that creates clusters."""
+        return self.node_cidrs[0]
+
+    @property
+    def route_reflector_selector(self) -> str | None:
+        """The label ("key=value") of the route reflector nodes, if one selects them."""
+        return self.route_reflectors.label if self.route_reflectors else None
+
+    @property
+    def route_reflector_nodes(self) -> tuple[str, ...]:
+        """The names of the route reflector nodes, if they are listed."""
+        return self.route_reflectors.nodes if self.route_reflectors else ()
 
     @property
     def resolver(self) -> IPv4Address:
@@ -163,32 +297,10 @@ class RegionPlan:
         """The FQDN of the Service `kubernetes`, which exists in every cluster."""
         return f"kubernetes.default.svc.{self.cluster_domain}"
 
-    secondary_node_cidrs: tuple[IPv4Network, ...] = ()
-    secondary_pod_cidrs: tuple[IPv4Network, ...] = ()
-    secondary_networks: tuple[IPv4Network, ...] = ()
-    max_node_count: int | None = None
-    exclude_nodes: tuple[str, ...] = ()
-    other_block_sizes: tuple[int, ...] = ()
-
     @property
     def block_sizes(self) -> tuple[int, ...]:
         """The valid prefix lengths of IPAM blocks, which may differ between node pools or IP pools."""
         return self.block_size, *self.other_block_sizes
-
-    @property
-    def node_cidrs(self) -> tuple[IPv4Network, ...]:
-        """The CIDRs that contain the nodes' InternalIPs. Each is a subnet or encloses several."""
-        return self.node_cidr, *self.secondary_node_cidrs
-
-    @property
-    def pod_cidrs(self) -> tuple[IPv4Network, ...]:
-        """The CIDRs that contain the pods' IPv4 addresses."""
-        return self.pod_cidr, *self.secondary_pod_cidrs
-
-    @property
-    def networks(self) -> tuple[IPv4Network, ...]:
-        """The declared CIDRs of the VPC."""
-        return (self.network, *self.secondary_networks) if self.network else ()
 
     @property
     def underlay_cidrs(self) -> tuple[IPv4Network, ...]:
@@ -203,72 +315,199 @@ class RegionPlan:
     @property
     def allocates_per_pod(self) -> bool:
         """Whether nodes own single addresses instead of CIDRs, as with the Amazon VPC CNI and Azure CNI."""
-        return self.block_size == self.pod_cidr.max_prefixlen
+        return self.block_size == ADDRESS_BITS
 
 
-@dataclass(frozen=True)
-class EgressTarget:
-    """An external TCP server that responds with the client's source address, as one line of text."""
+class CniSettings(Section):
+    """The CNI that connects the clusters."""
 
-    address: IPv4Address
-    port: int
+    kind: Cni = setting("the CNI and its multi-cluster mode", example="calico-bgp")
+    encapsulation: Encapsulation | None = setting(
+        "encapsulation of pod traffic between nodes; by default ipip (Calico), vxlan (Cilium) or none", default=None
+    )
+    cross_subnet: Flag = setting(
+        "whether only packets between subnets are encapsulated: Calico's mode CrossSubnet (calico-bgp)", default=False
+    )
+    services_routed: Flag | None = setting(
+        "whether service CIDRs are advertised between the clusters; by default yes with Calico and BGP", default=None
+    )
+    federation: Flag | None = setting(
+        "whether the clusters are federated by RemoteClusterConfigurations (Calico Enterprise); "
+        "required where such objects exist",
+        default=None,
+    )
+    typha: Flag | None = setting("whether Calico runs Typha; by default yes", default=None)
+    bgp: BgpTopology | None = setting(
+        "the BGP topology within a cluster (calico-bgp); by default route-reflectors, "
+        "or none with vxlan if no region has an as_number",
+        default=None,
+    )
+    namespace: DnsLabel | None = setting(
+        "the namespace of the CNI's agents, for `meshproof rbac`; "
+        "by default calico-system (Calico) or kube-system (Cilium)",
+        default=None,
+    )
+    encryption: Encryption = setting("the CNI's encryption of pod traffic between clusters", default=Encryption.NONE)
+    tunnel_port: Port | None = setting("the UDP port of VXLAN or Geneve, if it is not the CNI's default", default=None)
+    wireguard_port: Port | None = setting(
+        "the UDP port of WireGuard; by default 51820 (Calico) or 51871 (Cilium)", default=None
+    )
+    overhead: Annotated[int, between(1, 500)] | None = setting(
+        "bytes that encapsulation and encryption add to a packet; computed by default. "
+        "Set 60 for WireGuard with Cilium before 1.15, which bypasses the tunnel",
+        default=None,
+    )
 
 
-@dataclass(frozen=True)
-class Canary:
-    """A read-only query of the user's data that clients in every region repeat during an outage."""
+class UnderlayPlan(Section):
+    """The VPC network between the nodes."""
 
-    name: str
-    database: str
-    query: str
+    cloud: Annotated[Cloud, Filled] = setting(
+        "the cloud; by default that of the profile or provider, else other", default=None
+    )
+    path_mtu: Annotated[int, between(576, 65535)] = setting(
+        "the path MTU between nodes of different regions, in bytes", default=1500
+    )
+    administrators: tuple[SourceCidr, ...] = setting(
+        "source CIDRs that may use SSH and the Kubernetes API", default=(), example=["198.51.100.20/32"]
+    )
+    open_ports: tuple[PortRange, ...] = setting(
+        "TCP ports that security groups open to the administrators only",
+        default=((22, 22), (6443, 6443), (30000, 32767)),
+        example=[22, 6443, "30000-32767"],
+    )
+    global_vpc: Annotated[Flag, Filled] = setting(
+        "whether all regions share one VPC, without peerings; by default on gcp only", default=None
+    )
+    probe_traffic: Flag = setting(
+        "false if firewalls allow only the database and DNS between regions (native)", default=True
+    )
+    cloud_facts: Literal["aws", "azure"] | FilePath | None = setting(
+        "the source of VPC, route, peering and security group facts: aws, azure, or a file", default=None, example="aws"
+    )
 
 
-@dataclass(frozen=True)
-class DatabasePlan:
-    """The design of the multi-region database.
+class DnsPlan(Section):
+    """An external name to resolve, and the objects of cluster DNS that the RBAC roles cover."""
 
-    Attributes:
-        engine: "cockroachdb", or "postgresql" for the lab's stand-in (PostgreSQL with Patroni and etcd).
-        namespaces: (region, namespace) pairs.
-        ports: the SQL port, the HTTP port and, if separate, the RPC port. Network policy may allow no others.
-        service: the name of the headless Service that selects the pods.
-        public_service: the name of the Service for clients.
-        replicas: pods per region, unless `replicas_by_region` has an entry; see `replicas_in`.
-        operator: [NAMESPACE/]NAME of the Deployment that reconciles the pods or their StatefulSet, if any.
-        cpu: the CPU request per pod in millicores, if declared.
-        memory: the memory request per pod in bytes, if declared.
-        storage: the volume size per pod in bytes, if declared.
-        node_secret: the Secret with the node certificates.
-        client_secret: the Secret with the root client certificate.
-        certificate_folder: the mount path of the certificates.
-        must_survive: SQL databases that must survive the loss of a region.
-        single_region: "DATABASE" or "DATABASE.TABLE" that deliberately depends on one region.
-        query_timeout: the limit for a status query, such as the listing of all ranges.
-        domains: (region, cluster domain) pairs, except for `cluster.local`. `Plan` copies them from its regions.
-        clusterset_ids: (region, `RegionPlan.clusterset_id`) pairs, likewise.
-    """
+    external_name: ExternalName | None = setting(
+        "a name outside all clusters that must resolve", default=None, example="www.example.net"
+    )
+    namespace: DnsLabel = setting("the namespace of the DNS servers", default="kube-system")
+    config_maps: tuple[DnsName, ...] = setting(
+        "the ConfigMaps of DNS servers and caches that the verifier may read",
+        default=("coredns", "coredns-custom", "kube-dns", "node-local-dns"),
+    )
+    deployment: DnsName = setting("the Deployment to scale to zero for a DNS outage", default="coredns")
 
-    engine: str = "cockroachdb"
-    namespaces: tuple[tuple[str, str], ...] = ()
-    ports: tuple[int, ...] = (26257, 8080)
-    service: str = "cockroachdb"
-    public_service: str = "cockroachdb-public"
-    replicas: int = 3
-    replicas_by_region: tuple[tuple[str, int], ...] = ()
-    operator: str | None = None
-    cpu: int | None = None
-    memory: int | None = None
-    storage: int | None = None
-    service_account: str = "cockroachdb"
-    node_secret: str = "cockroachdb.node"  # noqa: S105 - the name of a Secret
-    client_secret: str = "cockroachdb.client.root"  # noqa: S105 - likewise
-    certificate_folder: str = "/cockroach/cockroach-certs"
-    must_survive: tuple[str, ...] = ()
-    single_region: tuple[str, ...] = ()
-    canaries: tuple[Canary, ...] = ()
-    query_timeout: timedelta = timedelta(minutes=1)
-    domains: tuple[tuple[str, str], ...] = ()
-    clusterset_ids: tuple[tuple[str, str], ...] = ()
+
+class EgressTarget(Section):
+    """An external TCP server that responds with the client's source address on one line."""
+
+    address: Address = setting("its address", example="198.51.100.10")
+    port: Port = setting("its TCP port", example=80)
+
+
+def _parse_named_ports(value: Any) -> Any:
+    if not isinstance(value, dict):
+        return value
+    if not value.keys() <= {"sql", "http", "rpc"}:
+        raise InvalidValueError(
+            "has an unknown port name", "sql, rpc and http, like {sql: 26257, rpc: 26258, http: 8080}"
+        )
+    sql, http = value.get("sql", SQL_PORT), value.get("http", HTTP_PORT)
+    return (sql, http) if value.get("rpc", sql) == sql else (sql, http, value["rpc"])
+
+
+def _named_ports_schema(listed: dict[str, Any]) -> dict[str, Any]:
+    named = dict.fromkeys(("sql", "rpc", "http"), listed["items"])
+    return {"anyOf": [listed, {"type": "object", "properties": named, "additionalProperties": False}]}
+
+
+DatabasePorts = Annotated[Ports, Notation(_parse_named_ports, schema=_named_ports_schema)]
+Replicas = Annotated[int, between(1, 1000)]
+
+
+class Canary(Section):
+    """A query of your own data. It runs in a read-only session, and its rows are not recorded."""
+
+    database: Word = setting("the SQL database", example="shop")
+    query: Select = setting("one SELECT statement", example="SELECT id FROM orders LIMIT 1")
+    name: Annotated[str, NotAKey] = derived(default="")
+
+
+class AccessSettings(Section):
+    """SQL credentials as file paths: a client certificate and key (mTLS), or a password."""
+
+    user: UserName = setting("the SQL user", example="root")
+    ca_file: FilePath = setting("the database's CA certificate file", example="~/.meshproof/prod/ca.crt")
+    certificate: FilePath | None = setting("the client certificate file", default=None)
+    key: FilePath | None = setting("the client key file, readable by its owner only", default=None)
+    password_file: FilePath | None = setting(
+        "a file that contains just the password, readable by its owner only", default=None
+    )
+    addresses: dict[str, HostPort] = setting(
+        "SQL endpoint by region; regions without one are reached through their probe pods",
+        default={},
+        example={"us-east-1": "db-east.example.net:26257"},
+    )
+
+
+class DatabasePlan(Section, kw_only=True):
+    """The database cluster that spans the regions. `cpu` is stored in millicores, and sizes in bytes."""
+
+    engine: Engine = setting(
+        "cockroachdb, or postgresql for the lab's stand-in (PostgreSQL with Patroni and etcd)", default="cockroachdb"
+    )
+    namespaces: Annotated[tuple[tuple[str, str], ...], FromMapping(str, DnsLabel)] = setting(
+        "the database's namespace in each region; by default the region's name",
+        default=(),
+        example={"us-east-1": "us-east-1"},
+    )
+    ports: DatabasePorts = setting(
+        "the TCP ports by name (sql, http, rpc) or in that order; rpc defaults to sql", default=(SQL_PORT, HTTP_PORT)
+    )
+    service: DnsLabel = setting("the name of the headless Service that selects its pods", default="cockroachdb")
+    public_service: DnsLabel = setting("the name of the Service that clients use", default="cockroachdb-public")
+    replicas: Replicas = setting("database pods per region", default=3)
+    replicas_by_region: Annotated[tuple[tuple[str, int], ...], FromMapping(str, Replicas)] = setting(
+        "overrides replicas in these regions", default=(), example={"us-east-1": 5}
+    )
+    operator: ObjectName | None = setting(
+        "[NAMESPACE/]NAME of the operator's Deployment, which is scaled to zero during a region's outage",
+        default=None,
+        example="operators/cockroach-operator",
+    )
+    cpu: Cpu | None = setting("CPU request per pod", default=None, example=4)
+    memory: Memory | None = setting("memory request per pod", default=None, example="8Gi")
+    storage: Memory | None = setting("size of the volume per pod", default=None, example="50Gi")
+    must_survive: tuple[Word, ...] = setting(
+        "SQL databases that must survive the loss of a region", default=(), example=["orders"]
+    )
+    single_region: tuple[Word, ...] = setting(
+        "SQL databases, or DATABASE.TABLE, that deliberately depend on one region",
+        default=(),
+        example=["cache", "orders.eu_customers"],
+    )
+    canaries: Annotated[tuple[Canary, ...], FromMapping(DnsLabel, Canary, named=True)] = setting(
+        "by name, queries that every region repeats each second during an outage", default=()
+    )
+    query_timeout: Duration = setting(
+        "limit for a status query, such as listing all ranges", default=timedelta(minutes=1)
+    )
+    service_account: DnsName = setting("the ServiceAccount that its pods run as", default="cockroachdb")
+    node_secret: DnsName = setting("the Secret with the node certificate", default="cockroachdb.node")
+    client_secret: DnsName = setting("the Secret with root's client certificate", default="cockroachdb.client.root")
+    certificate_folder: ContainerPath = setting(
+        "the certificate directory in its pods", default="/cockroach/cockroach-certs"
+    )
+    access: AccessSettings | None = setting(
+        "SQL credentials; without them, checks that need a login are not tested", default=None
+    )
+    domains: Annotated[tuple[tuple[str, str], ...], NotAKey] = derived(default=())
+    """(region, `RegionPlan.cluster_domain`) pairs, except for `cluster.local`."""
+    clusterset_ids: Annotated[tuple[tuple[str, str], ...], NotAKey] = derived(default=())
+    """(region, `RegionPlan.clusterset_id`) pairs."""
 
     @property
     def sql_port(self) -> int:
@@ -299,9 +538,10 @@ class DatabasePlan:
         return dict(self.namespaces).get(region, region)
 
     def in_regions(self, regions: tuple[RegionPlan, ...]) -> DatabasePlan:
-        """Return a copy whose DNS names follow the regions' settings."""
+        """Return a copy with a namespace for each region, and with DNS names that follow the regions' settings."""
         return replace(
             self,
+            namespaces=tuple(({r.name: r.name for r in regions} | dict(self.namespaces)).items()),
             domains=tuple((r.name, r.cluster_domain) for r in regions if r.cluster_domain != CLUSTER_DOMAIN),
             clusterset_ids=tuple((r.name, r.clusterset_id) for r in regions if r.clusterset_id),
         )
@@ -341,55 +581,36 @@ class DatabasePlan:
         return f"{pod}.{self.service}.{self.namespace(region)}"
 
 
-@dataclass(frozen=True)
-class DnsPlan:
-    """The objects of cluster DNS that the RBAC roles cover. Observers find them by reference, not by these names.
+class PolicyRole(Section):
+    """Either the pods that meet every given condition, or hosts outside the clusters."""
 
-    Attributes:
-        deployment: the Deployment that is scaled to zero for a DNS outage.
-    """
+    name: Annotated[str, NotAKey] = derived(default="")
+    label: Selector | None = setting("a label of the pods", default=None, example="app=prometheus")
+    namespaces: DnsLabels = setting(
+        "the pods' namespace, or a list; by default any", default=(), name="namespace", example="monitoring"
+    )
+    service_account: DnsName | None = setting("the pods' ServiceAccount; by default any", default=None)
+    cidrs: OptionalCidrs = setting(
+        "the CIDR of external hosts, or a list", default=(), name="cidr", example="203.0.113.0/24"
+    )
+    dns_names: DnsPatterns = setting(
+        "the DNS name of external hosts, or a list", default=(), name="dns_name", example="*.s3.example.net"
+    )
 
-    namespace: str = "kube-system"
-    config_maps: tuple[str, ...] = ("coredns", "coredns-custom", "kube-dns", "node-local-dns")
-    deployment: str = "coredns"
+    @property
+    def external(self) -> bool:
+        """Whether the role consists of hosts outside the clusters."""
+        return bool(self.cidrs or self.dns_names)
 
+    @property
+    def key(self) -> str:
+        """The key of the pods' label; "" if any pod of the namespaces has the role."""
+        return (self.label or "").partition("=")[0]
 
-@dataclass(frozen=True)
-class UnderlayPlan:
-    """The design of the node network.
-
-    Attributes:
-        cloud: "aws", "azure", "gcp", or "" for any other.
-        path_mtu: the PMTU between nodes of different regions, in bytes.
-        administrators: CIDRs that may access SSH and the Kubernetes API.
-        open_ports: TCP port ranges (first, last) that security groups open to the administrators only.
-        global_vpc: all regions are subnets of one VPC, so there are no peerings.
-        probe_traffic: firewalls allow ICMP and the probes' ports between regions, not just the database and DNS.
-    """
-
-    cloud: str = ""
-    path_mtu: int = 1500
-    administrators: tuple[IPv4Network, ...] = ()
-    open_ports: tuple[tuple[int, int], ...] = ((22, 22), (6443, 6443), (30000, 32767))
-    global_vpc: bool = False
-    probe_traffic: bool = True
-
-
-@dataclass(frozen=True)
-class PolicyRole:
-    """A named group of pods: those that meet every condition that is set. "database" is app=cockroachdb.
-
-    Attributes:
-        key: the key of the pods' label; "" if any pod of the namespaces has the role.
-        namespaces: empty means any. They apply to every cluster, and need not exist in each.
-        service_account: "" means any. It is set only together with `namespaces`.
-    """
-
-    name: str
-    key: str = ""
-    value: str = ""
-    namespaces: tuple[str, ...] = ()
-    service_account: str = ""
+    @property
+    def value(self) -> str:
+        """The value of the pods' label."""
+        return (self.label or "").partition("=")[2]
 
     @property
     def labels(self) -> dict[str, str]:
@@ -401,27 +622,37 @@ class PolicyRole:
         return (
             self.labels.items() <= labels.items()
             and (not self.namespaces or namespace in self.namespaces)
-            and self.service_account in ("", service_account or "default")
+            and self.service_account in (None, service_account or "default")
         )
 
 
-@dataclass(frozen=True)
-class AllowedFlow:
-    """Connections that network policy must allow.
+Role = Annotated[
+    PolicyRole,
+    Notation(
+        lambda value: value if isinstance(value, dict) else {"label": parse_selector(value)},
+        schema=lambda mapping: {"anyOf": [{"type": "string"}, mapping]},
+    ),
+]
 
-    Attributes:
-        source: the client's role.
-        target: the server's role.
-        ports: TCP destination ports.
-        regions: the target regions to which this applies; empty means all.
-        same_region: applies only within a region.
-    """
 
-    source: str
-    target: str
-    ports: tuple[int, ...]
-    regions: tuple[str, ...] = ()
-    same_region: bool = False
+class AllowedFlow(Section):
+    """Traffic that the policy must allow. Unlisted traffic between roles must be denied."""
+
+    source: Word = setting("the role that opens the connection", name="from", example="client")
+    target: Word = setting(
+        "the role that accepts the connection or, from database, an IPv4 CIDR", name="to", example="database"
+    )
+    ports: Ports = setting("TCP ports", example=[26257, 8080])
+    regions: tuple[str, ...] = setting("the destination regions; by default all", default=(), example=["us-east-1"])
+    same_region: Flag = setting("whether both pods must be in the same region", default=False)
+
+    @property
+    def cidr(self) -> IPv4Network | None:
+        """The destination, if it is a CIDR."""
+        try:
+            return IPv4Network(self.target) if "/" in self.target else None
+        except ValueError:
+            return None
 
 
 @dataclass(frozen=True)
@@ -441,23 +672,43 @@ class ExternalFlow:
     role: str = ""
 
 
-@dataclass(frozen=True)
-class PolicyPlan:
-    """The intended network policy. Traffic to or from database pods that is not listed must be denied.
+class PolicyPlan(Section):
+    """The intended effect of the network policy. Unlisted traffic of database pods, except DNS, must be denied."""
 
-    Every role may query its own cluster's DNS.
+    all_roles: Annotated[tuple[PolicyRole, ...], FromMapping(str, Role, named=True)] = setting(
+        "each role's pod label, or a mapping that describes its pods or external hosts",
+        default=(),
+        name="roles",
+        example={"database": "app=cockroachdb", "client": "app=cockroachdb-client"},
+    )
+    all_flows: tuple[AllowedFlow, ...] = setting("the allowed flows", default=(), name="allow")
+    region_label: LabelKey = setting(
+        "the key of the region label on database pods; empty for none", default="geography"
+    )
+    namespace: DnsLabel | None = setting(
+        "the namespace of the test pods that carry the roles' labels; by default probes.namespace", default=None
+    )
 
-    Attributes:
-        roles: the roles of pods. `allow` has the flows between them, and `external` those of all other roles.
-        region_label: the pod template label that holds a database pod's region; "" if a cluster label is used instead.
-        namespace: the namespace for test pods; empty means the probe namespace.
-    """
+    @cached_property
+    def roles(self) -> tuple[PolicyRole, ...]:
+        """The roles of pods."""
+        return tuple(role for role in self.all_roles if not role.external)
 
-    roles: tuple[PolicyRole, ...]
-    allow: tuple[AllowedFlow, ...]
-    region_label: str = "geography"
-    namespace: str = ""
-    external: tuple[ExternalFlow, ...] = ()
+    @cached_property
+    def allow(self) -> tuple[AllowedFlow, ...]:
+        """The flows between pods."""
+        return tuple(flow for flow in self.all_flows if not self._external(flow))
+
+    @cached_property
+    def external(self) -> tuple[ExternalFlow, ...]:
+        """The flows to and from hosts outside the clusters."""
+        return tuple(filter(None, map(self._external, self.all_flows)))
+
+    def _external(self, flow: AllowedFlow) -> ExternalFlow | None:
+        for role in self.all_roles:
+            if role.external and role.name in (flow.source, flow.target):
+                return ExternalFlow(role.cidrs, flow.ports, role.dns_names, role.name == flow.source, role.name)
+        return ExternalFlow((flow.cidr,), flow.ports) if flow.cidr else None
 
     def role(self, name: str) -> PolicyRole:
         """Return the role with this name. Raises KeyError if it is unknown."""
@@ -479,95 +730,134 @@ class PolicyPlan:
         )
 
 
-@dataclass(frozen=True)
-class GateScope:
-    """Changes to the default scope. Each entry is a requirement id, an area or "all"; the most specific one wins.
+class GateScope(Section):
+    """Changes to the default scope: all that the file describes and that needs no opt-in. The most specific wins."""
 
-    Attributes:
-        include: must be verified even if that needs an opt-in.
-        exclude: need not be verified. A violation that is observed still fails the gate.
-    """
-
-    include: tuple[str, ...] = ()
-    exclude: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True)
-class Waiver:
-    """An accepted violation of one requirement.
-
-    Attributes:
-        object: the subject of a finding, as reports print it; `*` matches any text.
-        expiry: the last day (UTC) on which the waiver is valid.
-    """
-
-    requirement: str
-    object: str
-    reason: str
-    owner: str
-    expiry: date
+    include: tuple[Word, ...] = setting(
+        "requirements or areas that must be verified even if they need an opt-in, or all",
+        default=(),
+        example=["DB-SURV"],
+    )
+    exclude: tuple[Word, ...] = setting(
+        "requirements or areas that need not be verified, or all", default=(), example=["SEC-TLS-008"]
+    )
 
 
-@dataclass(frozen=True)
-class Plan:
-    """The declared design of an environment.
+class Waiver(Section):
+    """An accepted violation. It is reported as waived, never as met."""
 
-    Attributes:
-        name: the environment name, which `--allow-disruption` must repeat.
-        profile: "aws-calico", "azure-cilium" or a custom name.
-        services_routed: service CIDRs are advertised between clusters (Calico), so remote ClusterIPs must be reachable.
-        egress: the target for internet egress probes; None leaves that check not tested.
-        external_name: an external DNS name that every cluster must resolve.
-        bulk_bytes: the size of a bulk transfer between two regions (T-BULK).
-        traffic_limit: the most bytes for measuring loss, latency, throughput and the database's ports.
-        soak: the minimum time for which idle connections are held; None means as long as the run takes.
-        outage_hold: the minimum duration of a region's outage; None means the engine's default.
-        cross_subnet: traffic within a subnet is not encapsulated (Calico's CrossSubnet mode).
-        federation: Calico clusters are federated by RemoteClusterConfigurations.
-        typha: False if Calico runs without Typha.
-        bgp: Calico's BGP topology; meaningless with other CNIs.
-        cni_namespace: the namespace of the CNI's agents, if declared.
-        custom_wireguard_port: the UDP port of WireGuard, if it is not the CNI's default.
-        tunnel_port: the UDP port of VXLAN or Geneve, if it is not the CNI's default.
-        custom_overhead: replaces the computed `overhead`.
-        embedded_etcd: the clusters are k3s with embedded etcd; None means the profile's default.
-        scope: the requirements that a run must verify to pass the gate.
-    """
+    requirement: Word = setting("the requirement's id", example="NET-ROUTE-004")
+    object: Line = setting(
+        "the object in violation, as the report names it; * matches any text", example="cluster us-east-1"
+    )
+    reason: Line = setting("why the violation is accepted", example="second reflector is on order")
+    owner: Line = setting("who accepts it", example="network-team")
+    expiry: Day = setting("the last day (UTC) on which the waiver is valid", example="2027-03-31")
 
-    name: str
-    profile: str
-    cni: Cni
-    encapsulation: Encapsulation
-    regions: tuple[RegionPlan, ...]
-    services_routed: bool
-    budgets: Budgets = Budgets()
-    database: DatabasePlan | None = None
-    policy: PolicyPlan | None = None
-    egress: EgressTarget | None = None
-    underlay: UnderlayPlan = UnderlayPlan()
-    external_name: str | None = None
-    dns: DnsPlan = DnsPlan()
-    bulk_bytes: int = 100_000_000
-    cross_subnet: bool = False
-    federation: bool = False
-    typha: bool = True
-    bgp: BgpTopology = BgpTopology.ROUTE_REFLECTORS
-    cni_namespace: str | None = None
-    encryption: Encryption = Encryption.NONE
-    custom_wireguard_port: int | None = None
-    tunnel_port: int | None = None
-    custom_overhead: int | None = None
-    embedded_etcd: bool | None = None
-    scope: GateScope = GateScope()
-    waivers: tuple[Waiver, ...] = ()
-    traffic_limit: int = 4_000_000_000
-    soak: timedelta | None = None
-    outage_hold: timedelta | None = None
+
+class CloudOutageSettings(Section):
+    """Allow outages through the cloud's API, of resources with the tag meshproof-outages=NAME."""
+
+    account: AwsAccount | None = setting("on AWS: the account ID, in quotes", default=None)
+    subscription: AzureSubscription | None = setting("on Azure: the subscription ID", default=None)
+    modes: tuple[Literal["isolation", "power"], ...] = setting(
+        "isolation partitions a region; power stops its machines", default=("isolation", "power")
+    )
+
+
+class OutageSettings(Section):
+    """How outages are injected. All require --allow-disruption."""
+
+    partition_image: Word | None = setting(
+        "an image with sh, sleep and nft; opts in to partitioning a region with a privileged DaemonSet",
+        default=None,
+        example="registry.example.net/nftables:1.1",
+    )
+    hold: Duration | None = setting(
+        "minimum duration of a region's outage; by default 60s for CockroachDB and none for the stand-in",
+        default=None,
+        example="90s",
+    )
+    timer: Flag | None = setting(
+        "whether a Job restores what is scaled to zero if the runner is lost; default with attach", default=None
+    )
+    cloud: CloudOutageSettings | None = setting("opts in to outages through the cloud's API", default=None)
+
+
+class Plan(Section, kw_only=True):
+    """The declared design of an environment: the keys of the environment file that checks read."""
+
+    name: DnsLabel = setting("the environment's name, which --allow-disruption must match")
+    profile: Word = setting(
+        "reference design, aws-calico or azure-cilium; implies underlay.cloud and embedded_etcd", default="custom"
+    )
+    cni_settings: CniSettings = setting("the CNI that connects the clusters", name="cni")
+    regions: Annotated[tuple[RegionPlan, ...], at_least(2, "regions")] = setting("the regions, at least two")
+    underlay: UnderlayPlan = setting("the VPC network between the nodes", default=UnderlayPlan())
+    dns: DnsPlan = setting("cluster DNS", default=DnsPlan())
+    database: DatabasePlan | None = setting("the multi-region database", default=None)
+    policy: PolicyPlan | None = setting("the intent of the network policy", default=None)
+    budgets: Budgets = setting("latency, throughput and recovery limits", default=Budgets())
+    egress: EgressTarget | None = setting("an external host for verifying pod egress and SNAT", default=None)
+    bulk_bytes: Annotated[int, between(100_000, 100_000_000_000)] = setting(
+        "size of a bulk transfer between two regions, in bytes", default=100_000_000
+    )
+    traffic_limit: Annotated[int, between(1_000_000, 1_000_000_000_000)] = setting(
+        "most bytes for measuring loss, latency, throughput and database ports", default=4_000_000_000
+    )
+    soak: Soak | None = setting("minimum time to hold idle connections; --soak overrides it", default=None)
+    embedded_etcd: Flag | None = setting(
+        "whether the clusters are k3s with embedded etcd; by default with azure-cilium only", default=None
+    )
+    scope: GateScope = setting("what a run must verify to pass the gate", default=GateScope())
+    waivers: tuple[Waiver, ...] = setting("accepted violations", default=())
+    outages: OutageSettings = setting("how outages are injected", default=OutageSettings())
 
     def __post_init__(self) -> None:
-        """Derive the database's DNS names from the regions, so that the two cannot disagree."""
-        if self.database:
-            object.__setattr__(self, "database", self.database.in_regions(self.regions))
+        """Apply the defaults that depend on other sections."""
+        cloud = self._cloud()
+        global_vpc = cloud == "gcp" if self.underlay.global_vpc is None else self.underlay.global_vpc
+        self._fill(underlay=replace(self.underlay, cloud=cloud, global_vpc=global_vpc))
+        self._fill(regions=tuple(map(self._with_defaults, self.regions)))
+        self._fill(database=self.database and self.database.in_regions(self.regions))
+
+    def _cloud(self, default: Cloud = "other") -> Cloud:
+        given: Cloud | None = cast(Any, self.underlay.cloud)
+        return given or CLOUDS.get(self.profile, default)
+
+    def _with_defaults(self, region: RegionPlan) -> RegionPlan:
+        if not region.block_size:
+            # On AWS and Azure, only the VPC can allocate its addresses. GKE assigns them in alias ranges.
+            vpc = region.networks if self.underlay.cloud in ("aws", "azure") else ()
+            per_pod = self.cni is Cni.NATIVE and overlaps(region.pod_cidrs, *region.node_cidrs, *vpc)
+            region = replace(region, block_size=ADDRESS_BITS if per_pod else DEFAULT_BLOCK_SIZE[self.cni])
+        if not region.route_reflectors and self.cni is Cni.CALICO_BGP and self.bgp is BgpTopology.ROUTE_REFLECTORS:
+            region = replace(region, route_reflectors=RouteReflectors(f"{REFLECTOR_LABEL}=true"))
+        return region
+
+    @property
+    def cni(self) -> Cni:
+        """`cni.kind`."""
+        return self.cni_settings.kind
+
+    @property
+    def encapsulation(self) -> Encapsulation:
+        """`cni.encapsulation`, or the CNI's default."""
+        return self.cni_settings.encapsulation or DEFAULT_ENCAPSULATION[self.cni]
+
+    @property
+    def bgp(self) -> BgpTopology:
+        """`cni.bgp`, or its default. Only Calico with VXLAN can do without BGP."""
+        overlay = self.cni is Cni.CALICO_BGP and self.encapsulation is Encapsulation.VXLAN
+        without_bgp = overlay and all(region.as_number is None for region in self.regions)
+        return self.cni_settings.bgp or (BgpTopology.NONE if without_bgp else BgpTopology.ROUTE_REFLECTORS)
+
+    @property
+    def services_routed(self) -> bool:
+        """`cni.services_routed`; by default true for Calico with BGP."""
+        if self.cni_settings.services_routed is None:
+            return self.cni is Cni.CALICO_BGP and self.bgp is not BgpTopology.NONE
+        return self.cni_settings.services_routed
 
     @property
     def uses_clusterset(self) -> bool:
@@ -580,20 +870,25 @@ class Plan:
         return self.cni is Cni.NATIVE or (self.cni, self.encapsulation) == (Cni.CILIUM_CLUSTERMESH, Encapsulation.NONE)
 
     @property
+    def has_typha(self) -> bool:
+        """`cni.typha`; by default true. Meaningless without Calico."""
+        return self.cni_settings.typha is not False
+
+    @property
     def encrypted(self) -> bool:
         """Whether the CNI must encrypt pod traffic between clusters."""
-        return self.encryption is not Encryption.NONE
+        return self.cni_settings.encryption is not Encryption.NONE
 
     @property
     def wireguard_port(self) -> int:
         """The UDP port on which nodes receive WireGuard packets."""
-        return self.custom_wireguard_port or (51871 if self.cni is Cni.CILIUM_CLUSTERMESH else 51820)
+        return self.cni_settings.wireguard_port or (51871 if self.cni is Cni.CILIUM_CLUSTERMESH else 51820)
 
     @property
     def overhead(self) -> int:
         """Bytes that nodes add to a pod's packet. Calico uses WireGuard instead of its tunnel; Cilium nests the two."""
-        layers = (self.encapsulation.overhead, self.encryption.overhead)
-        return self.custom_overhead or (max(layers) if self.cni is Cni.CALICO_BGP else sum(layers))
+        layers = (self.encapsulation.overhead, self.cni_settings.encryption.overhead)
+        return self.cni_settings.overhead or (max(layers) if self.cni is Cni.CALICO_BGP else sum(layers))
 
     @property
     def has_embedded_etcd(self) -> bool:

@@ -81,7 +81,7 @@ def _placeholders(
         yield "kubectl_calico" if plan.cni is Cni.CALICO_BGP else "kubectl_cilium", kubectl
     agents = (pod for pod in inventory.pods if pod.host_network and ("k8s-app", "cilium") in pod.labels)
     observed = next((pod.namespace for pod in agents if pod.region == region), "kube-system")
-    yield "cilium_namespace", [plan.cni_namespace or observed]
+    yield "cilium_namespace", [plan.cni_settings.namespace or observed]
     if plan.database:
         yield "kubectl_database", [*kubectl, "-n", plan.database.namespace(region)]
     if plan.underlay.cloud == "aws":

@@ -162,7 +162,7 @@ class DnsOutage:
         """Return a condition: a local name and `dns.external_name` resolve within `budgets.dns_answer`."""
         budget = self._mesh.fleet.plan.budgets.dns_answer.total_seconds()
         return self._query_condition(
-            lambda client: list(filter(None, (client.api_service_name, self._mesh.fleet.plan.external_name))),
+            lambda client: list(filter(None, (client.api_service_name, self._mesh.fleet.plan.dns.external_name))),
             lambda response: bool(response.addresses) and response.seconds <= budget,
         )
 

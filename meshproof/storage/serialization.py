@@ -2,28 +2,19 @@
 
 from __future__ import annotations
 
-from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TypeVar, cast
 
-if TYPE_CHECKING:
-    from pydantic import TypeAdapter
+from meshproof.model.section import adapter
 
 T = TypeVar("T")
 
 
 def to_json(value: object, *, compact: bool = False) -> str:
     """Serialize a value; the JSON is indented unless `compact`."""
-    return _adapter(cast(type, type(value))).dump_json(value, indent=None if compact else 1).decode() + "\n"
+    return adapter(cast(type, type(value))).dump_json(value, indent=None if compact else 1).decode() + "\n"
 
 
 def from_json(kind: type[T], text: str | bytes) -> T:
     """Parse and validate JSON. Raises ValueError if it does not describe a value of that type."""
     # A field under its former name must not be replaced by the default.
-    return cast(T, _adapter(cast(type, kind)).validate_json(text, extra="forbid"))
-
-
-@cache
-def _adapter(kind: type) -> TypeAdapter[Any]:
-    from pydantic import TypeAdapter  # 0.1 s to import: only runs that gather facts pay for it
-
-    return TypeAdapter(kind)
+    return cast(T, adapter(cast(type, kind)).validate_json(text, extra="forbid"))

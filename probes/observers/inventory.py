@@ -10,9 +10,9 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_leaving, is_new
-from meshproof.kube.quantity import parse_quantity, pod_requests
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import RegionPlan
+from meshproof.model.quantity import parse_quantity, pod_requests
 from meshproof.probes.observers.load_balancers import balancer_addresses
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready

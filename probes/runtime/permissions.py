@@ -154,7 +154,7 @@ class FeatureRole:
 
 def planned_cni_namespace(plan: Plan) -> str:
     """Return `cni.namespace`, or the CNI's default."""
-    return plan.cni_namespace or (CALICO_NAMESPACES[0] if plan.cni is Cni.CALICO_BGP else CILIUM_NAMESPACE)
+    return plan.cni_settings.namespace or (CALICO_NAMESPACES[0] if plan.cni is Cni.CALICO_BGP else CILIUM_NAMESPACE)
 
 
 def roles(

@@ -122,7 +122,7 @@ def _check_client_account(fleet: Fleet, cluster: Cluster) -> None:
             f"{cluster.region}: the client pods need namespace {namespace}, which does not exist; create it, "
             "or list a namespace of every cluster first in policy.roles.client.namespace"
         )
-    if role and role.service_account not in ("", "default"):
+    if role and role.service_account not in (None, "default"):
         accounts = cluster.items(f"/api/v1/namespaces/{namespace}/serviceaccounts")
         if all(account["metadata"]["name"] != role.service_account for account in accounts):
             raise ProbeError(

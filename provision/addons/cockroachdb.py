@@ -11,10 +11,10 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.redaction import register
 from meshproof.model.fleet import PodSettings
 from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
+from meshproof.model.values import serialize_memory
 from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode
 from meshproof.provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, key_of, node_certificate
 from meshproof.provision.addons.manifests import Manifest, deployment, manifest, secret
-from meshproof.provision.environment.values import serialize_memory
 from meshproof.provision.errors import ProvisionError
 
 CHART = Chart("cockroachdb", "https://charts.cockroachdb.com", "cockroachdb", "19.0.6")

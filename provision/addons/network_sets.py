@@ -55,7 +55,7 @@ def install(cluster: AddonCluster) -> None:
                     "name": network_set["metadata"]["name"],
                     "selector": f"{role.key}={role.value}" if role.key else "",
                     "namespaces": role.namespaces,
-                    "account": role.service_account,
+                    "account": role.service_account or "",
                     "cidr": str(other.pod_cidr),
                     "servers": servers,
                     "credentials": f"/remotes/{other.name}.",
@@ -83,7 +83,7 @@ def with_namespaces(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Polic
     Otherwise, anyone who can create a pod in any namespace could take a role by setting its label.
     """
     default = (database_of(plan).namespace(region.name),)
-    return replace(intent, roles=tuple(replace(role, namespaces=role.namespaces or default) for role in intent.roles))
+    return replace(intent, all_roles=tuple(replace(r, namespaces=r.namespaces or default) for r in intent.all_roles))
 
 
 def role_label(role: PolicyRole) -> dict[str, str]:

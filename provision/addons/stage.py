@@ -10,20 +10,17 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TypeVar
 
-from pydantic import TypeAdapter
-
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.cidr import covers
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import DATABASE, BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
+from meshproof.model.plan import DATABASE, AccessSettings, BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
+from meshproof.model.quantity import parse_bytes, parse_millicores
 from meshproof.provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from meshproof.provision.addons.cluster import AddonCluster, ClusterNode, Installation
 from meshproof.provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.addons import Addon
-from meshproof.provision.environment.sections.database import AccessSettings
-from meshproof.provision.environment.values import Cpu, Memory
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.steps import Step, StepContext, StepRunner
 
@@ -32,7 +29,6 @@ T = TypeVar("T")
 STEP_TIMEOUT = 600
 """Seconds; most steps wait for image pulls."""
 
-_RESOURCES = TypeAdapter(tuple[Cpu, Memory])
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _TUNNELS = {Cni.CALICO_BGP: (Encapsulation.IPIP,), Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE)}
 
@@ -41,7 +37,7 @@ def selected_addons(environment: Environment) -> list[Addon]:
     """Return the add-ons that the file's sections imply and `addons.skip` does not list."""
     database = environment.database is not None and environment.database.engine == "cockroachdb"
     implied: dict[Addon, bool] = {
-        "cni": environment.cni.kind is not Cni.NATIVE,
+        "cni": environment.cni is not Cni.NATIVE,
         "dns": True,
         "storage": database,
         "cockroachdb": database,
@@ -133,7 +129,7 @@ def with_database_access(environment: Environment, folder: Path) -> Environment:
         return environment
     root = certs / ROOT_CERTIFICATE
     access = AccessSettings(user="root", ca_file=certs / DATABASE_CA, certificate=root, key=key_of(root))
-    return environment.model_copy(update={"database": database.model_copy(update={"access": access})})
+    return replace(environment, database=replace(database, access=access))
 
 
 def _actions(cni: Cni) -> Iterator[tuple[Addon, str, Callable[[AddonCluster], None]]]:
@@ -172,7 +168,7 @@ def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[Clust
         metadata, status = item["metadata"], item["status"]
         internal = (each["address"] for each in status.get("addresses", ()) if each["type"] == "InternalIP")
         if address := next((IPv4Address(text) for text in internal if ":" not in text), None):
-            cpu, memory = _RESOURCES.validate_python([status["allocatable"][name] for name in ("cpu", "memory")])
+            cpu, memory = parse_millicores(status["allocatable"]["cpu"]), parse_bytes(status["allocatable"]["memory"])
             nodes.append(ClusterNode(metadata["name"], address, metadata.get("labels", {}), cpu, memory))
     if not nodes or not all(covers(region.node_cidrs, node.address) for node in nodes):
         raise ProvisionError(
@@ -198,11 +194,11 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cni", "regions[].as_number", "a different ASN in each region"
     if plan.encrypted:
         yield "cni", "cni.encryption", "none"
-    if plan.tunnel_port:
+    if plan.cni_settings.tunnel_port:
         yield "cni", "cni.tunnel_port", "the default"
-    if plan.cross_subnet:
+    if plan.cni_settings.cross_subnet:
         yield "cni", "cni.cross_subnet", "false"
-    if plan.cni_namespace:
+    if plan.cni_settings.namespace:
         yield "cni", "cni.namespace", "the default"
     if len(plan.pod_cidrs) > len(plan.regions):
         yield "cni", "regions[].pod_cidr", "one CIDR per region"

@@ -160,7 +160,7 @@ def _load_region(plan: RegionPlan, responses: Mapping[str, Sequence[Json]]) -> _
         raise ProvisionError(
             "no VPC matches the plan",
             where=plan.name,
-            expected=f"a VPC that contains the node subnet {plan.node_cidr}",
+            expected=f"a VPC that contains the node subnet {plan.node_cidrs[0]}",
             observed=", ".join(str(vpc["CidrBlock"]) for vpc in responses["Vpcs"]) or "none",
             cause="the responses are from another region or account",
         )

@@ -218,7 +218,7 @@ def _vnets(plan: RegionPlan, vnets: Mapping[str, Json]) -> dict[str, IPv4Network
         raise ProvisionError(
             "no VNet matches the plan",
             where=plan.name,
-            expected=f"a VNet that contains the node subnet {plan.node_cidr}",
+            expected=f"a VNet that contains the node subnet {plan.node_cidrs[0]}",
             observed=", ".join(available) or "none",
             cause="az is set to another subscription, or may not read this one",
             remedy="see `az account show`, and choose with `az account set --subscription NAME`",

@@ -31,15 +31,15 @@ def generate_cloud_file(environment: Environment, saved: Mapping[str, Path]) -> 
         ProvisionError: the query failed, or a file is unreadable or malformed.
     """
     regions = environment.plan().regions
-    if environment.cloud not in SUPPORTED_CLOUDS:
+    if environment.underlay.cloud not in SUPPORTED_CLOUDS:
         raise ProvisionError(
             f"the cloud of {environment.name} cannot be queried",
             expected="underlay.cloud to be aws or azure",
             remedy='write the file by hand; see "Verify the cloud network" in the manual',
         )
     if not saved:
-        return _serialize(query_cloud(environment.cloud, regions))
-    if environment.cloud != "aws":
+        return _serialize(query_cloud(environment.underlay.cloud, regions))
+    if environment.underlay.cloud != "aws":
         raise ProvisionError("saved responses are supported for AWS only", remedy="omit the files to query Azure")
     resources: dict[str, dict[str, list[Any]]] = {}
     for region, path in saved.items():

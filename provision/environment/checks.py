@@ -14,18 +14,26 @@ from meshproof.kube.config import Kubeconfig, read_kubeconfig
 from meshproof.kube.errors import KubeconfigError
 from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import CLUSTERSET_DOMAIN, BgpTopology, Cni, Encapsulation
+from meshproof.model.plan import (
+    CLOUDS,
+    CLUSTERSET_DOMAIN,
+    DEFAULT_BLOCK_SIZE,
+    DNS_HOST,
+    BgpTopology,
+    Cni,
+    Encapsulation,
+    RegionPlan,
+)
 from meshproof.model.suggestions import closest_match
+from meshproof.model.values import serialize_port_range
 from meshproof.provision.environment.cni_checks import check_cni
 from meshproof.provision.environment.database_checks import check_database
 from meshproof.provision.environment.errors import Location, Problem, one_of
 from meshproof.provision.environment.gate_checks import check_gate
 from meshproof.provision.environment.ipv6_checks import check_ipv6
-from meshproof.provision.environment.model import CLOUDS, DNS_HOST, Environment
+from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.policy_checks import check_policy
 from meshproof.provision.environment.provider_checks import check_provider
-from meshproof.provision.environment.sections.regions import Region
-from meshproof.provision.environment.values import serialize_port_range
 
 RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)
@@ -98,7 +106,7 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
     """Verify that each region's context exists, verifies TLS and points to a distinct cluster."""
     if environment.provider.kind != "attach" and environment.kubeconfig is None:
         return
-    servers: dict[str, Region] = {}
+    servers: dict[str, RegionPlan] = {}
     unreadable: set[Path] = set()
     read = cache(read_kubeconfig)
     for index, region in enumerate(environment.regions):
@@ -120,7 +128,7 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
 
 
 def _check_context(
-    kubeconfig: Kubeconfig, context: str, at: Location, region: Region, servers: dict[str, Region]
+    kubeconfig: Kubeconfig, context: str, at: Location, region: RegionPlan, servers: dict[str, RegionPlan]
 ) -> Iterator[Problem]:
     if context not in kubeconfig.contexts:
         available = ", ".join(kubeconfig.contexts)
@@ -164,20 +172,20 @@ def _normalize_server(url: str) -> str:
 
 
 def _check_profile(environment: Environment) -> Iterator[Problem]:
-    kind = PROFILE_CNIS.get(environment.profile, environment.cni.kind)
-    if kind is not environment.cni.kind:
+    kind = PROFILE_CNIS.get(environment.profile, environment.cni)
+    if kind is not environment.cni:
         yield Problem(
             ("profile",),
-            f"conflicts with cni.kind {environment.cni.kind.value}",
+            f"conflicts with cni.kind {environment.cni.value}",
             f"{kind.value} as cni.kind, or a different profile",
             environment.profile,
         )
 
 
 def _check_cloud(environment: Environment) -> Iterator[Problem]:
-    cloud = environment.cloud
+    cloud = environment.underlay.cloud
     implied = CLOUDS.get(environment.profile, cloud)
-    if environment.underlay.cloud and implied != cloud:
+    if implied != cloud:
         yield Problem(
             ("underlay", "cloud"),
             f"conflicts with profile {environment.profile}",
@@ -191,12 +199,12 @@ def _check_cloud(environment: Environment) -> Iterator[Problem]:
             Encapsulation.VXLAN.value,
             environment.encapsulation.value,
         )
-    if not environment.underlay.probe_traffic and environment.cni.kind is not Cni.NATIVE:
+    if not environment.underlay.probe_traffic and environment.cni is not Cni.NATIVE:
         yield Problem(("underlay", "probe_traffic"), "can be false with cni.kind native only", "true", "false")
-    if environment.global_vpc and cloud in ("aws", "azure"):
+    if environment.underlay.global_vpc and cloud in ("aws", "azure"):
         yield Problem(("underlay", "global_vpc"), f"is impossible on {cloud}, whose VPCs are regional", "false", "true")
     source = environment.underlay.cloud_facts
-    if cloud and isinstance(source, str) and source != cloud:
+    if cloud != "other" and isinstance(source, str) and source != cloud:
         yield Problem(("underlay", "cloud_facts"), f"conflicts with the regions' cloud, {cloud}", cloud, source)
     if environment.underlay.path_mtu > (largest := MAX_PEERING_MTU.get(cloud, environment.underlay.path_mtu)):
         yield Problem(
@@ -237,26 +245,25 @@ def _check_open_ports(environment: Environment) -> Iterator[Problem]:
                 )
 
 
-def _check_region_cidrs(region: Region, at: Location) -> Iterator[Problem]:
-    for cidr in region.node_cidr:
-        if region.network and not covers(region.network, cidr):
+def _check_region_cidrs(region: RegionPlan, at: Location) -> Iterator[Problem]:
+    for cidr in region.node_cidrs:
+        if region.networks and not covers(region.networks, cidr):
             yield Problem(
-                (*at, "node_cidr"), "is not inside network", f"a subnet of {format_list(region.network)}", str(cidr)
+                (*at, "node_cidr"), "is not inside network", f"a subnet of {format_list(region.networks)}", str(cidr)
             )
     if (maximum := region.max_node_count) and maximum < region.node_count:
         yield Problem((*at, "max_node_count"), "is below node_count", f"at least {region.node_count}", str(maximum))
-    usable = sum(max(cidr.num_addresses - 2, 1) for cidr in region.node_cidr)
+    usable = sum(max(cidr.num_addresses - 2, 1) for cidr in region.node_cidrs)
     if region.node_count > usable:
         yield Problem(
             (*at, "node_count"),
-            f"exceeds the usable addresses of node_cidr {format_list(region.node_cidr)}",
+            f"exceeds the usable addresses of node_cidr {format_list(region.node_cidrs)}",
             f"at most {usable}, or a larger subnet",
             str(region.node_count),
         )
     services = region.service_cidr
-    if region.dns_address is None:
-        if services.num_addresses <= DNS_HOST + 1:
-            yield Problem((*at, "service_cidr"), "has no tenth address", "a larger CIDR, or dns_address", str(services))
+    if services.num_addresses <= DNS_HOST + 1 and region.dns_address == services[-1]:
+        yield Problem((*at, "service_cidr"), "has no tenth address", "a larger CIDR, or dns_address", str(services))
     elif region.dns_address.is_link_local:
         expected = "the ClusterIP of the DNS Service; the address of NodeLocal DNSCache belongs in node_local_dns"
         yield Problem((*at, "dns_address"), "is link-local", expected, str(region.dns_address))
@@ -282,27 +289,26 @@ def _check_clusterset(environment: Environment) -> Iterator[Problem]:
             yield Problem(("regions", index, "clusterset_id"), problem, "a different ID in every region, or none")
 
 
-def _check_blocks(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
-    size, pods = environment.block_size_of(region), max(region.pod_cidr, key=lambda cidr: cidr.prefixlen)
-    location = (*at, "block_size" if region.block_size else "pod_cidr")
+def _check_blocks(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
+    size, pods = region.block_size, max(region.pod_cidrs, key=lambda cidr: cidr.prefixlen)
+    chosen = size not in (DEFAULT_BLOCK_SIZE[environment.cni], ADDRESS_BITS)
+    location = (*at, "block_size" if chosen else "pod_cidr")
+    value = str(size) if chosen else f"{pods} with blocks of /{size}"
     if size < pods.prefixlen:
         yield Problem(
-            location,
-            f"makes blocks larger than pod_cidr {pods}",
-            f"a block_size from {pods.prefixlen} to 32",
-            str(size) if region.block_size else f"{pods} with blocks of /{size}",
+            location, f"makes blocks larger than pod_cidr {pods}", f"a block_size from {pods.prefixlen} to 32", value
         )
-    elif (blocks := sum(2 ** (size - cidr.prefixlen) for cidr in region.pod_cidr)) < region.node_count:
+    elif (blocks := sum(2 ** (size - cidr.prefixlen) for cidr in region.pod_cidrs)) < region.node_count:
         yield Problem(
             location,
             f"leaves {blocks} blocks for {region.node_count} nodes",
             "at least one block for each node: smaller blocks or a larger pod_cidr",
-            str(size) if region.block_size else f"{pods} with blocks of /{size}",
+            value,
         )
 
 
-def _check_mesh_identity(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
-    kind = environment.cni.kind
+def _check_mesh_identity(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
+    kind = environment.cni
     if kind is Cni.CALICO_BGP:
         if region.as_number is None and environment.bgp is not BgpTopology.NONE:
             yield Problem((*at, "as_number"), "is missing", "the cluster's ASN, like as_number: 64512")
@@ -338,12 +344,12 @@ def _is_dotted_quad(text: str) -> bool:
     return len(parts) == 4 and all(part.isdecimal() and int(part) <= 255 for part in parts)
 
 
-def _check_reflectors(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
+def _check_reflectors(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
     reflectors, location = region.route_reflectors, (*at, "route_reflectors")
     if reflectors is None:
         return
-    if environment.cni.kind is not Cni.CALICO_BGP:
-        yield Problem(location, f"has no effect with {environment.cni.kind.value}", "no route_reflectors")
+    if environment.cni is not Cni.CALICO_BGP:
+        yield Problem(location, f"has no effect with {environment.cni.value}", "no route_reflectors")
     elif (reflectors.label is None) == (not reflectors.nodes):
         yield Problem(
             location,
@@ -376,7 +382,7 @@ def _check_duplicates(environment: Environment) -> Iterator[Problem]:
 def _check_unique(
     key: str,
     values: Iterable[object],
-    regions: tuple[Region, ...],
+    regions: tuple[RegionPlan, ...],
     advice: str,
     display_values: list[str] | None = None,
 ) -> Iterator[Problem]:
@@ -409,22 +415,22 @@ def _check_overlaps(environment: Environment) -> Iterator[Problem]:
             )
 
 
-def _pods_share_vpc(environment: Environment, region: Region) -> bool:
+def _pods_share_vpc(environment: Environment, region: RegionPlan) -> bool:
     """Natively routed pods may use part of the VPC, and even the node subnet if the VPC allocates each address."""
     return environment.encapsulation is Encapsulation.NONE and (
-        environment.block_size_of(region) == ADDRESS_BITS or not overlaps(region.pod_cidr, *region.node_cidr)
+        region.block_size == ADDRESS_BITS or not overlaps(region.pod_cidrs, *region.node_cidrs)
     )
 
 
-def _planned_cidrs(environment: Environment) -> Iterator[tuple[Location, Region, IPv4Network]]:
+def _planned_cidrs(environment: Environment) -> Iterator[tuple[Location, RegionPlan, IPv4Network]]:
     for index, region in enumerate(environment.regions):
         at: Location = ("regions", index)
         # network contains node_cidr, so only one of the two is compared. A global VPC belongs to no one region.
-        if region.network and not environment.global_vpc:
-            yield from (((*at, "network"), region, cidr) for cidr in region.network)
+        if region.networks and not environment.underlay.global_vpc:
+            yield from (((*at, "network"), region, cidr) for cidr in region.networks)
         else:
-            yield from (((*at, "node_cidr"), region, cidr) for cidr in region.node_cidr)
-        yield from (((*at, "pod_cidr"), region, cidr) for cidr in region.pod_cidr)
+            yield from (((*at, "node_cidr"), region, cidr) for cidr in region.node_cidrs)
+        yield from (((*at, "pod_cidr"), region, cidr) for cidr in region.pod_cidrs)
         yield (*at, "service_cidr"), region, region.service_cidr
 
 
@@ -433,13 +439,13 @@ def _check_region_references(environment: Environment) -> Iterator[Problem]:
     references: list[tuple[Location, str]] = []
     if environment.database:
         for key in ("namespaces", "replicas_by_region"):
-            references += [(("database", key, name), name) for name in getattr(environment.database, key)]
+            references += [(("database", key, name), name) for name, _ in getattr(environment.database, key)]
         addresses = environment.database.access.addresses if environment.database.access else {}
         references += [(("database", "access", "addresses", name), name) for name in addresses]
     if environment.policy:
         references += [
             (("policy", "allow", index, "regions", position), name)
-            for index, flow in enumerate(environment.policy.allow)
+            for index, flow in enumerate(environment.policy.all_flows)
             for position, name in enumerate(flow.regions)
         ]
     for location, name in references:

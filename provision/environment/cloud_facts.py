@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from pydantic import TypeAdapter, ValidationError
@@ -24,7 +24,7 @@ def read_cloud_file(path: Path, regions: Collection[str]) -> CloudNetworks:
     """
     document = read_yaml(path, sample=SAMPLE)
     try:
-        facts = CloudFactsFile.model_validate(document.data)
+        facts = CloudFactsFile.parse(document.data)
     except ValidationError as error:
         problems = [problem_from_pydantic(details, CloudFactsFile) for details in error.errors()]
     else:
@@ -35,13 +35,13 @@ def read_cloud_file(path: Path, regions: Collection[str]) -> CloudNetworks:
             [replace(problem, line=document.line(problem.location)) for problem in problems],
             guide='"Verify the cloud network" in the manual',
         )
-    return TypeAdapter(CloudNetworks).validate_python(facts.model_dump())
+    return TypeAdapter(CloudNetworks).validate_python(asdict(facts))
 
 
 def _check_region_names(facts: CloudFactsFile, regions: Collection[str]) -> Iterator[Problem]:
     """Report misspelt regions, which would otherwise look like regions without facts."""
-    for kind in CloudFactsFile.model_fields:
-        for index, item in enumerate(getattr(facts, kind)):
+    for kind, items in vars(facts).items():
+        for index, item in enumerate(items):
             for key in ("region", "peer_region"):
                 name = getattr(item, key, "")
                 if name and name not in regions:

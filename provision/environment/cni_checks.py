@@ -29,19 +29,19 @@ def check_cni(environment: Environment) -> Iterator[Problem]:
     yield from _check_calico_options(environment)
     yield from _check_encapsulation(environment)
     yield from _check_encryption(environment)
-    if environment.cni.kind is Cni.CALICO_BGP:
+    if environment.cni is Cni.CALICO_BGP:
         yield from _check_bgp(environment)
 
 
 def _check_calico_options(environment: Environment) -> Iterator[Problem]:
-    cni = environment.cni
+    cni = environment.cni_settings
     for key, value in (("federation", cni.federation), ("typha", cni.typha), ("bgp", cni.bgp)):
         if value is not None and cni.kind is not Cni.CALICO_BGP:
             yield Problem(("cni", key), "applies to calico-bgp only", f"no such key with {cni.kind.value}")
 
 
 def _check_encapsulation(environment: Environment) -> Iterator[Problem]:
-    kind = environment.cni.kind
+    kind = environment.cni
     if environment.encapsulation not in ENCAPSULATIONS[kind]:
         yield Problem(
             ("cni", "encapsulation"),
@@ -49,12 +49,14 @@ def _check_encapsulation(environment: Environment) -> Iterator[Problem]:
             f"one of {', '.join(known.value for known in ENCAPSULATIONS[kind])}",
             environment.encapsulation.value,
         )
-    if environment.cni.cross_subnet and (kind is not Cni.CALICO_BGP or environment.encapsulation is Encapsulation.NONE):
+    if environment.cni_settings.cross_subnet and (
+        kind is not Cni.CALICO_BGP or environment.encapsulation is Encapsulation.NONE
+    ):
         yield Problem(("cni", "cross_subnet"), "needs calico-bgp with an encapsulation", "false", "true")
 
 
 def _check_encryption(environment: Environment) -> Iterator[Problem]:
-    cni = environment.cni
+    cni = environment.cni_settings
     if cni.encryption not in ENCRYPTIONS[cni.kind]:
         supported = " or ".join(known.value for known in ENCRYPTIONS[cni.kind])
         yield Problem(("cni", "encryption"), f"is not supported by {cni.kind.value}", supported, cni.encryption.value)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from meshproof.model.plan import AccessSettings
 from meshproof.provision.environment.errors import Location, Problem
 from meshproof.provision.environment.model import Environment
-from meshproof.provision.environment.sections.database import AccessSettings
 
 QUORUM_REGIONS = 3
 """The fewest regions that keep a quorum when one is lost."""

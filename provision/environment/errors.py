@@ -6,11 +6,11 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any, get_args, get_type_hints
 
-from pydantic import BaseModel
 from pydantic_core import ErrorDetails
 
+from meshproof.model.section import InvalidValueError, Section, keys
 from meshproof.model.suggestions import closest_match
 from meshproof.provision.environment.sections.provider import PROVIDER_KINDS
 from meshproof.provision.errors import ProvisionError
@@ -104,7 +104,7 @@ def one_of(word: str, known: Collection[str]) -> str:
     return f"{suggestion}? ({choice})" if suggestion else choice
 
 
-def problem_from_pydantic(error: ErrorDetails, model: type[BaseModel]) -> Problem:
+def problem_from_pydantic(error: ErrorDetails, model: type[Section]) -> Problem:
     """Convert an error from pydantic's validation of `model` to a `Problem`."""
     location = _without_tags(error["loc"])
     if error["type"] == "union_tag_invalid":
@@ -115,15 +115,17 @@ def problem_from_pydantic(error: ErrorDetails, model: type[BaseModel]) -> Proble
     return Problem(location, what, advice, None if error["type"] == "missing" else format_value(error["input"]))
 
 
-def _describe(error: ErrorDetails, location: Location, model: type[BaseModel]) -> tuple[str, str]:
+def _describe(error: ErrorDetails, location: Location, model: type[Section]) -> tuple[str, str]:
     kind, context = error["type"], error.get("ctx", {})
     match kind:
-        case "invalid_value":
-            return context["what"], context["advice"]
-        case "extra_forbidden":
-            return _unknown_key(str(location[-1]), _keys(_model_at(model, location[:-1])))
+        case "value_error" if isinstance(invalid := context["error"], InvalidValueError):
+            return invalid.what, invalid.advice
+        case "unexpected_keyword_argument":
+            return _unknown_key(str(location[-1]), list(keys(_model_at(model, location[:-1]))))
         case "missing":
-            return "is missing", _example(_model_at(model, location[:-1]), str(location[-1]))
+            about = keys(_model_at(model, location[:-1]))[str(location[-1])].metadata
+            sample = f", like {location[-1]}: {about['examples'][0]}" if about["examples"] else ""
+            return "is missing", about["description"] + sample
         case "enum" | "literal_error":
             return _not_one_of(error["input"], context["expected"].replace("'", "").replace(" or ", ", ").split(", "))
         case "union_tag_not_found":
@@ -133,11 +135,10 @@ def _describe(error: ErrorDetails, location: Location, model: type[BaseModel]) -
 
 
 _TYPE_ERRORS = {
-    "bool_type": ("is not a boolean", "true or false, without quotes"),
     "string_type": ("is not a string", 'a quoted string, like "1"'),
     "tuple_type": ("is not a list", "a list, like [a, b]"),
     "dict_type": ("is not a mapping", "a mapping, like key: value"),
-    "model_type": ("is not a mapping", "a mapping, like key: value"),
+    "dataclass_type": ("is not a mapping", "a mapping, like key: value"),
     "model_attributes_type": ("is not a mapping", " or ".join(f"{{kind: {kind}}}" for kind in PROVIDER_KINDS)),
     "invalid_key": ("is not a valid key", 'a string key, like "1"'),
     "recursion_loop": ("contains itself", "a value without a recursive YAML alias"),
@@ -162,33 +163,20 @@ def _without_tags(location: Location) -> Location:
     return location
 
 
-def _model_at(model: type[BaseModel], location: Location) -> type[BaseModel]:
+def _model_at(model: type[Section], location: Location) -> type[Section]:
     for part, following in pairwise((*location, "")):
-        if isinstance(part, str) and (info := model.model_fields.get(part)):
-            models = _models_in(info.annotation)
+        if (key := keys(model).get(str(part))) and (models := _models_in(get_type_hints(model)[key.name])):
             model = next((each for each in models if following in _tags(each)), models[-1])
     return model
 
 
-def _tags(model: type[BaseModel]) -> tuple[str, ...]:
+def _tags(model: type[Section]) -> tuple[str, ...]:
     """Return the values of `kind` that select this model in a union."""
-    return get_args(model.model_fields["kind"].annotation) if "kind" in model.model_fields else ()
+    return get_args(get_type_hints(model).get("kind"))
 
 
-def _models_in(annotation: Any) -> list[type[BaseModel]]:
+def _models_in(annotation: Any) -> list[type[Section]]:
     """Return the models nested in a type annotation, outermost first."""
-    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+    if isinstance(annotation, type) and issubclass(annotation, Section):
         return [annotation]
     return [model for part in get_args(annotation) for model in _models_in(part)]
-
-
-def _keys(section: type[BaseModel]) -> list[str]:
-    return [info.alias or name for name, info in section.model_fields.items()]
-
-
-def _example(section: type[BaseModel], key: str) -> str:
-    for name, info in section.model_fields.items():
-        if key in (name, info.alias):
-            sample = f", like {key}: {info.examples[0]}" if info.examples else ""
-            return f"{info.description}{sample}"
-    return f"a value for {key}"

@@ -27,7 +27,7 @@ def load_environment(path: Path, *, kubeconfigs: bool = True) -> Environment:
     """
     document = read_yaml(path)
     try:
-        environment = Environment.model_validate(document.data, context={"folder": path.absolute().parent})
+        environment = Environment.parse(document.data, path.absolute().parent)
     except ValidationError as error:
         raise _error(document, [problem_from_pydantic(details, Environment) for details in error.errors()]) from None
     if problems := list(check_plan(environment)):

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from meshproof.model.plan import CLIENT, DATABASE, PolicyRole
+from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
 from meshproof.model.suggestions import closest_match
 from meshproof.provision.environment.errors import Location, Problem, one_of
 from meshproof.provision.environment.model import Environment
-from meshproof.provision.environment.sections.policy import PolicyIntent, RoleSettings
 
 
 def check_policy(environment: Environment) -> Iterator[Problem]:
@@ -20,16 +19,16 @@ def check_policy(environment: Environment) -> Iterator[Problem]:
         yield from _check_probe_labels(environment, environment.policy)
 
 
-def _check_probe_labels(environment: Environment, policy: PolicyIntent) -> Iterator[Problem]:
+def _check_probe_labels(environment: Environment, policy: PolicyPlan) -> Iterator[Problem]:
     for key, value in environment.probes.labels.items():
-        if key == policy.region_label or any(role.label == f"{key}={value}" for role in policy.roles.values()):
+        if key == policy.region_label or any(role.label == f"{key}={value}" for role in policy.roles):
             what = "would give every test pod a role or region of the policy section"
             yield Problem(("probes", "labels", key), what, "a label that network policy does not select", value)
 
 
-def _check_roles(policy: PolicyIntent) -> Iterator[Problem]:
+def _check_roles(policy: PolicyPlan) -> Iterator[Problem]:
     at: Location = ("policy", "roles")
-    roles = list(policy.roles)
+    roles = [role.name for role in policy.all_roles]
     if DATABASE not in roles:
         suggestion = closest_match(DATABASE, roles)
         yield Problem(
@@ -41,48 +40,49 @@ def _check_roles(policy: PolicyIntent) -> Iterator[Problem]:
             ", ".join(roles) or None,
         )
     earlier: list[PolicyRole] = []
-    for name, role in policy.roles.items():
-        yield from _check_role((*at, name), name, role)
-        pods = role.pods(name)
-        if pods.key and pods.key == policy.region_label:
+    for role in policy.all_roles:
+        yield from _check_role((*at, role.name), role)
+        if role.key and role.key == policy.region_label:
             what = "uses the same label key as region_label"
-            yield Problem((*at, name), what, "another label of these pods", role.label)
-        if pods.key or pods.namespaces:
-            for other in (each for each in earlier if _includes(each, pods) or _includes(pods, each)):
+            yield Problem((*at, role.name), what, "another label of these pods", role.label)
+        if role.key or role.namespaces:
+            for other in (each for each in earlier if _includes(each, role) or _includes(role, each)):
                 what = f"cannot be distinguished from {other.name}"
-                yield Problem((*at, name), what, "a unique label, namespace or service_account", role.label)
-            earlier.append(pods)
+                yield Problem((*at, role.name), what, "a unique label, namespace or service_account", role.label)
+            earlier.append(role)
 
 
-def _check_role(at: Location, name: str, role: RoleSettings) -> Iterator[Problem]:
-    if role.external and (role.label or role.namespace or role.service_account):
+def _check_role(at: Location, role: PolicyRole) -> Iterator[Problem]:
+    if role.external and (role.label or role.namespaces or role.service_account):
         yield Problem(at, "describes both pods and external hosts", "a separate role for cidr and dns_name")
-    elif role.external and name == CLIENT:
+    elif role.external and role.name == CLIENT:
         yield Problem(at, "is the role of client pods", "another name for external clients, like applications")
-    elif name == DATABASE and not role.label:
+    elif role.name == DATABASE and not role.label:
         yield Problem(at, "has no label", "label: app=cockroachdb, or the label of your pods")
-    elif role.service_account and not role.namespace:
+    elif role.service_account and not role.namespaces:
         yield Problem(at, "has a service_account without a namespace", "the ServiceAccount's namespace too")
-    elif not (role.external or role.label or role.namespace):
+    elif not (role.external or role.label or role.namespaces):
         yield Problem(at, "is empty", "a label, namespace, cidr or dns_name")
 
 
 def _includes(outer: PolicyRole, inner: PolicyRole) -> bool:
     """Return whether a test pod for `inner` could have the role `outer` too, so that its flows would be ambiguous."""
-    return any(outer.matches(inner.labels, namespace, inner.service_account) for namespace in inner.namespaces or [""])
+    return any(
+        outer.matches(inner.labels, namespace, inner.service_account or "") for namespace in inner.namespaces or [""]
+    )
 
 
-def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
-    roles = list(policy.roles)
+def _check_flows(policy: PolicyPlan) -> Iterator[Problem]:
+    roles = {role.name: role for role in policy.all_roles}
     known = {DATABASE, *roles}  # a missing database role is reported separately
-    for index, flow in enumerate(policy.allow):
+    for index, flow in enumerate(policy.all_flows):
         at: Location = ("policy", "allow", index)
         ends = (("from", flow.source), ("to", flow.target))
         unknown = [(key, role) for key, role in ends if role not in known and not (key == "to" and flow.cidr)]
-        external = flow.cidr or any(policy.roles[role].external for _, role in ends if role in roles)
+        external = flow.cidr or any(roles[role].external for _, role in ends if role in roles)
         if external and (flow.regions or flow.same_region):
             yield Problem(at, "limits external hosts to regions", "neither regions nor same_region", flow.target)
-        if flow.source in roles and policy.roles[flow.source].dns_name:
+        if flow.source in roles and roles[flow.source].dns_names:
             what = "has a dns_name, which no policy can match as a source"
             yield Problem((*at, "from"), what, "a role with only a cidr", flow.source)
         for key, role in unknown:
@@ -97,9 +97,9 @@ def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
         for position, port in enumerate(flow.ports):
             if port in flow.ports[:position]:
                 yield Problem((*at, "ports", position), "is listed twice", "each port once", str(port))
-        if flow in policy.allow[:index]:
+        if flow in policy.all_flows[:index]:
             yield Problem(at, "is listed twice", "each flow once", f"{flow.source} -> {flow.target}")
-    if DATABASE in roles and not any(flow.source == flow.target == DATABASE for flow in policy.allow):
+    if DATABASE in roles and not any(flow.source == flow.target == DATABASE for flow in policy.all_flows):
         yield Problem(
             ("policy", "allow"),
             "does not allow traffic between database pods",
@@ -107,17 +107,17 @@ def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
         )
 
 
-def _check_namespace(environment: Environment, policy: PolicyIntent) -> Iterator[Problem]:
+def _check_namespace(environment: Environment, policy: PolicyPlan) -> Iterator[Problem]:
     namespace = policy.namespace or environment.probes.namespace
-    for name, role in policy.roles.items():
+    for role in policy.roles:
         for own in dict.fromkeys((namespace, environment.probes.namespace)):
-            if own in role.namespace and role.pods(name).matches({}, own, ""):
+            if own in role.namespaces and role.matches({}, own, ""):
                 what = "includes the test pods that must have no role"
-                yield Problem(("policy", "roles", name), what, "a label too, or another namespace", own)
+                yield Problem(("policy", "roles", role.name), what, "a label too, or another namespace", own)
     if environment.database is None:
         return
     for region in environment.regions:
-        if namespace == environment.database.namespaces.get(region.name, region.name):
+        if namespace == environment.database.namespace(region.name):
             yield Problem(
                 ("policy" if policy.namespace else "probes", "namespace"),
                 f"is the database's namespace in {region.name}: its Services would route clients to the test pods",

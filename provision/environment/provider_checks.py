@@ -56,12 +56,12 @@ def _check_generated_keys(environment: Environment) -> Iterator[Problem]:
 def _check_provisionable(environment: Environment) -> Iterator[Problem]:
     """Reject the designs that can be verified but not created."""
     for index, region in enumerate(environment.regions):
-        per_pod = environment.block_size_of(region) == ADDRESS_BITS and environment.encapsulation is Encapsulation.NONE
+        per_pod = region.block_size == ADDRESS_BITS and environment.encapsulation is Encapsulation.NONE
         for key, feature, used in (
-            ("network", "several VPC CIDRs", len(region.network or ()) > 1),
-            ("node_cidr", "several node subnets", len(region.node_cidr) > 1),
-            ("pod_cidr", "several pod CIDRs", len(region.pod_cidr) > 1),
-            ("pod_cidr", "pod addresses from the VPC", per_pod or overlaps(region.network or (), *region.pod_cidr)),
+            ("network", "several VPC CIDRs", len(region.networks) > 1),
+            ("node_cidr", "several node subnets", len(region.node_cidrs) > 1),
+            ("pod_cidr", "several pod CIDRs", len(region.pod_cidrs) > 1),
+            ("pod_cidr", "pod addresses from the VPC", per_pod or overlaps(region.networks, *region.pod_cidrs)),
             ("max_node_count", "autoscaling", region.max_node_count),
             ("exclude_nodes", "excluded nodes", region.exclude_nodes),
         ):
@@ -78,7 +78,7 @@ def _check_version(provider: ProvisionedSettings) -> Iterator[Problem]:
 
 def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[Problem]:
     underlay = environment.underlay
-    if environment.cloud != provider.kind:
+    if environment.underlay.cloud != provider.kind:
         yield Problem(("provider", "kind"), "contradicts profile or underlay.cloud", "one cloud", provider.kind)
     if provider.disk < (minimum := 30 if provider.kind == "azure" else 8) * 2**30:
         yield Problem(("provider", "disk"), "is smaller than the Ubuntu image", f"at least {minimum}Gi, with the unit")
@@ -91,15 +91,15 @@ def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[
     if provider.kind == "azure" and environment.encapsulation is Encapsulation.NONE:
         yield Problem(("cni",), "has no encapsulation, and provider azure creates no pod routes", "VXLAN or Geneve")
     for index, region in enumerate(environment.regions):
-        if region.node_cidr[0].num_addresses <= FIRST_NODE + region.node_count:
+        if region.node_cidrs[0].num_addresses <= FIRST_NODE + region.node_count:
             advice = f"addresses for {region.node_count} nodes from offset {FIRST_NODE}"
-            yield Problem(("regions", index, "node_cidr"), "is too small", advice, str(region.node_cidr[0]))
+            yield Problem(("regions", index, "node_cidr"), "is too small", advice, str(region.node_cidrs[0]))
 
 
 def _check_hosts(environment: Environment, provider: SshSettings) -> Iterator[Problem]:
     if environment.ssh is None:
         yield Problem(("provider",), "needs the section ssh", "login settings, like ssh: {user: ubuntu}")
-    subnets = {region.name: region.node_cidr for region in environment.regions}
+    subnets = {region.name: region.node_cidrs for region in environment.regions}
     for index, host in enumerate(provider.hosts):
         at: Location = ("provider", "hosts", index)
         yield from _check_region(environment, (*at, "region"), host.region)

@@ -7,17 +7,23 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from pydantic.json_schema import GenerateJsonSchema
+from pydantic.json_schema import GenerateJsonSchema, NoDefault
 
 from meshproof.model.plan import UnderlayPlan
+from meshproof.model.section import Section, adapter
+from meshproof.model.values import serialize_duration, serialize_port_range
 from meshproof.provision.environment.model import Environment
-from meshproof.provision.environment.values import serialize_duration, serialize_port_range
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/environment.schema.json"
 
 
 class _FileSchema(GenerateJsonSchema):
     """Renders defaults in the file's notation."""
+
+    def get_default_value(self, schema: Any) -> Any:
+        """Omit the default of a section, whose keys have their own, and of an empty list or mapping."""
+        default = super().get_default_value(schema)
+        return NoDefault if default == () or isinstance(default, Section) else default
 
     def encode_default(self, dft: Any) -> Any:
         """Encode durations as "30s" rather than ISO 8601, and single ports as numbers."""
@@ -30,7 +36,7 @@ class _FileSchema(GenerateJsonSchema):
 
 def schema_text() -> str:
     """Return the content of `SCHEMA_FILE`."""
-    schema = {"$schema": "https://json-schema.org/draft/2020-12/schema"} | Environment.model_json_schema(
+    schema = {"$schema": "https://json-schema.org/draft/2020-12/schema"} | adapter(Environment).json_schema(
         schema_generator=_FileSchema
     )
     return json.dumps(schema, indent=2) + "\n"

@@ -77,7 +77,7 @@ class AttachProvider:
         """
         handles = _handles(environment)
         progress.stage(f"connecting to {len(handles)} API servers")
-        require_distinct_clusters(handles, identify(handles, environment.cni.kind))
+        require_distinct_clusters(handles, identify(handles, environment.cni))
         require_declared_federation(environment, handles)
         return Fleet(
             plan=environment.plan(),
@@ -157,7 +157,7 @@ def _handles(environment: Environment) -> tuple[ClusterHandle, ...]:
 def capabilities(environment: Environment) -> frozenset[Capability]:
     """Return the capabilities that the file enables. Disruption can be enabled only on the command line."""
     enabled = {
-        Capability.FEDERATION: environment.cni.federation or environment.cni.kind is Cni.CILIUM_CLUSTERMESH,
+        Capability.FEDERATION: environment.cni_settings.federation or environment.cni is Cni.CILIUM_CLUSTERMESH,
         Capability.NODE_PROBES: environment.probes.host_network,
         Capability.PACKET_CAPTURE: environment.probes.capture and has_extra("capture"),
         Capability.WORKLOAD_PROBES: environment.probes.workload_access != "none",
@@ -172,7 +172,7 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
         Capability.DATABASE: environment.database and environment.database.access,
     }
     return frozenset(
-        {CNI_CAPABILITIES[environment.cni.kind], *(capability for capability, section in enabled.items() if section)}
+        {CNI_CAPABILITIES[environment.cni], *(capability for capability, section in enabled.items() if section)}
     )
 
 
@@ -215,7 +215,7 @@ def require_declared_federation(environment: Environment, handles: Iterable[Clus
     Raises:
         ProvisionError: a cluster has RemoteClusterConfigurations and `cni.federation` is unset, or it is unreachable.
     """
-    if environment.cni.kind is Cni.CALICO_BGP and environment.cni.federation is None and detect_federation(handles):
+    if environment.cni is Cni.CALICO_BGP and environment.cni_settings.federation is None and detect_federation(handles):
         raise ProvisionError(
             "the environment file does not declare the clusters' federation",
             where=f"{environment.name}: cni.federation",

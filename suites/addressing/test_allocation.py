@@ -102,7 +102,9 @@ def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPl
     """Yield one VPC per region, preferring the planned CIDR, then the node subnet. NET-UNDR-001 reports extra VPCs."""
     for region in plan.regions:
         vpcs = [vpc for vpc in networks.networks if vpc.region == region.name]
-        vpcs.sort(key=lambda vpc: (region.network not in vpc.cidrs, not overlaps(vpc.subnets, *region.node_cidrs)))
+        vpcs.sort(
+            key=lambda vpc: (set(region.networks).isdisjoint(vpc.cidrs), not overlaps(vpc.subnets, *region.node_cidrs))
+        )
         yield from ((region, vpc) for vpc in vpcs[:1])
 
 

@@ -318,12 +318,13 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
             subject = f"{response.name}, queried from {response.source.region}"
             cause = "the root server block has no working upstream resolver"
             violations.append(Finding(subject, "an address", describe_dns_response(response), cause))
-    external_gaps = _missing_queries(plan, dns, QueryPurpose.EXTERNAL, remote=False) if plan.external_name else []
+    external_gaps = _missing_queries(plan, dns, QueryPurpose.EXTERNAL, remote=False) if plan.dns.external_name else []
     remark = "no external name was queried: dns.external_name is not set in the environment file"
     return conclude(
-        expected=f"local names{' and ' + plan.external_name if plan.external_name else ''} resolve in every cluster",
+        expected=f"local names{' and ' + plan.dns.external_name if plan.dns.external_name else ''} "
+        "resolve in every cluster",
         examined=examined,
-        what=f"responses for local{' and external' if plan.external_name else ''} names",
+        what=f"responses for local{' and external' if plan.dns.external_name else ''} names",
         measured=_describe_answers(dns, QueryPurpose.LOCAL, QueryPurpose.EXTERNAL) + describe_samples(samples),
         violations=violations,
         gaps=[
@@ -331,7 +332,7 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
             *_missing_queries(plan, dns, QueryPurpose.LOCAL, remote=False),
             *external_gaps,
         ],
-        warnings=warnings if plan.external_name else (*warnings, remark),
+        warnings=warnings if plan.dns.external_name else (*warnings, remark),
     )
 
 

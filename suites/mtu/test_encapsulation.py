@@ -126,7 +126,7 @@ def test_no_pod_address_in_outer_headers(
     plan: Plan, addressing: Addressing, encapsulation: EncapsulationFacts
 ) -> Verdict:
     """Verify that no captured packet has a pod address in its outer header (NET-MTU-005)."""
-    scope = "between subnets" if plan.cross_subnet else "on the underlay"
+    scope = "between subnets" if plan.cni_settings.cross_subnet else "on the underlay"
     expected = f"no packet {scope} has a pod address in its outer header"
     if plan.encrypted:
         return not_applicable(expected, ENCRYPTED)
@@ -138,7 +138,9 @@ def test_no_pod_address_in_outer_headers(
         region = plan.region(capture.region)
         for packet in capture.packets:
             outer = packet.outer_source, packet.outer_destination
-            if plan.cross_subnet and all(covers(region.pod_cidrs + region.node_cidrs, address) for address in outer):
+            if plan.cni_settings.cross_subnet and all(
+                covers(region.pod_cidrs + region.node_cidrs, address) for address in outer
+            ):
                 continue
             if any(address in cidr for address in outer for cidr in pod_cidrs):
                 protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
@@ -152,7 +154,7 @@ def test_no_pod_address_in_outer_headers(
             "if this is the design, the environment file lacks `cni.cross_subnet: true`",
         )
         for pool in addressing.pools
-        if pool.encapsulation_mode == "cross-subnet" and not pool.disabled and not plan.cross_subnet
+        if pool.encapsulation_mode == "cross-subnet" and not pool.disabled and not plan.cni_settings.cross_subnet
     ]
     return conclude(
         expected=expected,

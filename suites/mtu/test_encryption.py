@@ -20,7 +20,7 @@ from meshproof.model.verdict import Finding, Verdict, conclude
 @requirement("NET-MTU-012")
 def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsulation: EncapsulationFacts) -> Verdict:
     """Verify that no marked probe leaves a node in cleartext, although it arrives and ciphertext is captured."""
-    protocol = plan.encryption.value
+    protocol = plan.cni_settings.encryption.value
 
     def findings(captures: Iterable[EncryptionCapture], observed: str, cause: str | None = None) -> list[Finding]:
         pairs = (((c.sender.region, c.sender.node), (c.receiver.region, c.receiver.node)) for c in captures)
@@ -30,7 +30,7 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
         ]
 
     cause = "encryption is disabled on one of the nodes, or a route bypasses it"
-    if plan.cni is Cni.CALICO_BGP and not plan.federation:
+    if plan.cni is Cni.CALICO_BGP and not plan.cni_settings.federation:
         cause = "without federation, Calico's WireGuard encrypts only within a cluster"
     hidden = [each for each in encapsulation.encryption if not each.cleartext]
     senders = {(each.sender.region, each.sender.node) for each in encapsulation.encryption}

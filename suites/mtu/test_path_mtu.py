@@ -87,7 +87,7 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
     underlay = _NodePaths(plan, mtu)
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
     overhead = plan.overhead
-    protocols = plan.encapsulation.value + (f", {plan.encryption.value}" if plan.encrypted else "")
+    protocols = plan.encapsulation.value + (f", {plan.cni_settings.encryption.value}" if plan.encrypted else "")
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     gaps = [*gap_findings(mtu.gaps, "paths"), *_unprobed_pairs(plan, pod_paths)]
     for path in pod_paths:

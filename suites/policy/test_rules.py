@@ -87,7 +87,7 @@ def _without_test_copies(plan: Plan, world: World, unmatched: list[DeadRule]) ->
     if not (namespace and copies and unmatched):
         return unmatched
     pods = (
-        Endpoint("test pod", EndpointKind.POD, each.pod_cidr[-1], each.name, namespace, labels=labels)
+        Endpoint("test pod", EndpointKind.POD, each.pod_cidrs[0][-1], each.name, namespace, labels=labels)
         for each in plan.regions
         for labels in (intent.labels(DATABASE, each.name),)
     )
@@ -130,7 +130,7 @@ def _placeholder_pods(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
     for number, (region, role) in enumerate(product(plan.regions, intent.roles), 1):
         if role.name == DATABASE and region.name in deployed:
             continue
-        usual = {plan.database.namespace(region.name) if plan.database else "", intent.namespace} - {""}
+        usual = {plan.database.namespace(region.name) if plan.database else "", intent.namespace or ""} - {""}
         for namespace in role.namespaces or sorted(usual):
             yield Endpoint(
                 f"{role.name} of {region.name}",
@@ -138,6 +138,6 @@ def _placeholder_pods(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
                 _PLACEHOLDER_BASE + number,
                 region.name,
                 namespace,
-                service_account=role.service_account,
+                service_account=role.service_account or "",
                 labels=intent.labels(role.name, region.name),
             )

@@ -43,7 +43,7 @@ def test_routes_converge_within_budget(
         elif spare := find_free_block(region, addressing):
             claim_and_release(churn, churn.probe_pods(on_host=True, inside=region.name)[-1], spare, observers, budget)
         else:
-            churn.record_gap(region.name, "a new block", f"every block of {region.pod_cidr} is allocated")
+            churn.record_gap(region.name, "a new block", "every block of the pod CIDRs is allocated")
 
     churn.save_evidence(evidence)
     return check_convergence(
@@ -220,9 +220,9 @@ def find_free_block(region: RegionPlan, addressing: Addressing) -> IPv4Network |
     """Return the highest block in the region's pod CIDR that overlaps no allocated block, or None."""
     allocated = PrefixTable((block.cidr, block) for block in addressing.blocks)
     owned = {block.cidr for block in addressing.blocks}
-    for index in reversed(range(2 ** (region.block_size - region.pod_cidr.prefixlen))):
-        first = int(region.pod_cidr.network_address) + (index << (ADDRESS_BITS - region.block_size))
-        cidr = IPv4Network((first, region.block_size))
-        if not allocated.longest(cidr) and not any(other.subnet_of(cidr) for other in owned):
-            return cidr
+    for pods in region.pod_cidrs:
+        for index in reversed(range(2 ** (region.block_size - pods.prefixlen))):
+            cidr = IPv4Network((pods[index << (ADDRESS_BITS - region.block_size)], region.block_size))
+            if not allocated.longest(cidr) and not any(other.subnet_of(cidr) for other in owned):
+                return cidr
     return None

@@ -294,7 +294,7 @@ def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tu
             return pool.encapsulation, pool.encapsulation_mode
     if plan.encapsulation is Encapsulation.NONE:
         return "none", "never"
-    return plan.encapsulation.value, "cross-subnet" if plan.cross_subnet else "always"
+    return plan.encapsulation.value, "cross-subnet" if plan.cni_settings.cross_subnet else "always"
 
 
 def _source_deviations(

@@ -523,7 +523,7 @@ class _Fib:
     @property
     def tunnel_kinds(self) -> tuple[str, str]:
         """The types of the devices through which packets may leave for another cluster."""
-        return self.plan.encapsulation.value, self.plan.encryption.value
+        return self.plan.encapsulation.value, self.plan.cni_settings.encryption.value
 
     def service_route_problem(self, node: NodeKey, route: FibRoute, remote: RegionPlan) -> str | None:
         """Describe why a route to service addresses of `remote` does not deliver there; None if no hop is wrong."""

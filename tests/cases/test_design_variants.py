@@ -13,12 +13,13 @@ from meshproof.model.plan import DatabasePlan, Encapsulation
 from meshproof.suites.routing.test_ip_pools import test_tunnels_are_accepted_from_remote_nodes_only
 from tests.cases import test_managed_clusters as managed
 from tests.cases.harness import judge
+from tests.topologies import vary
 from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, aws, violated
 from tests.unit.analysis.world import address, healthy_world
 
 
 def with_plan(world, **fields):
-    return replace(world, plan=replace(world.plan, **fields))
+    return replace(world, plan=vary(world.plan, **fields))
 
 
 def with_only_rules(world, *rules):

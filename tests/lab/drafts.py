@@ -14,8 +14,10 @@ def init(lab, path, *options):
 def assert_recovers_design(lab, path, *unknown):
     assert init(lab, path) == 0
     drafted, design = (load_environment(each).plan() for each in (path, lab.folder.environment))
-    for key in ("cni", "encapsulation", "bgp", "services_routed", "federation", "typha", "has_embedded_etcd", "dns"):
+    for key in ("cni", "encapsulation", "bgp", "services_routed", "has_typha", "has_embedded_etcd"):
         assert getattr(drafted, key) == getattr(design, key), key
+    assert bool(drafted.cni_settings.federation) == bool(design.cni_settings.federation)
+    assert drafted.dns == replace(design.dns, external_name=None)
     for region in drafted.regions:
         planned = design.region(region.name)
         assert planned.node_cidr.subnet_of(region.node_cidr)

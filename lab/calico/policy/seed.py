@@ -28,7 +28,7 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
 
 def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
     """Return the GlobalNetworkPolicy of a region."""
-    plan = topology.plan.policy or PolicyPlan((), ())
+    plan = topology.plan.policy or PolicyPlan()
     regions = ", ".join(f'"{peer.name}"' for peer in topology.regions)
     members = f"{plan.region_label} in {{{regions}}} && {_role_selector(plan, DATABASE)}"
     ports = {(flow.source, flow.target): list(flow.ports) for flow in plan.allow}
@@ -65,7 +65,7 @@ def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
 
 def _network_set(topology: LabTopology, other: LabRegion) -> KubeObject:
     """Build a GlobalNetworkSet that gives a remote pod CIDR the labels of that region's database pods."""
-    labels = (topology.plan.policy or PolicyPlan((), ())).labels(DATABASE, other.name)
+    labels = (topology.plan.policy or PolicyPlan()).labels(DATABASE, other.name)
     network_set = cluster_object("GlobalNetworkSet", f"pods-of-{other.name}", {"nets": [str(other.plan.pod_cidr)]})
     return network_set | {"metadata": network_set["metadata"] | {"labels": labels}}
 

@@ -61,7 +61,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults that do not edit policy objects."""
     table, pod_devices = (CALICO_TABLE, "cali") if lab.cni is Cni.CALICO_BGP else (CILIUM_TABLE, "lxc")
     first, second, third = lab.regions
-    plan, label = database_of(lab.plan), (lab.plan.policy or PolicyPlan((), ())).region_label
+    plan, label = database_of(lab.plan), (lab.plan.policy or PolicyPlan()).region_label
     stateful_set, unlabelled = stateful_set_path(plan, second), {"metadata": {"labels": {label: None}}}
     yield policy_fault(
         "policy-label-not-in-template",

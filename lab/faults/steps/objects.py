@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from meshproof.kube.quantity import parse_quantity
 from meshproof.lab.cluster.manifests import PAUSE_IMAGE
 from meshproof.lab.faults.model import Confirm, Control, Create, FaultError, Patch, Step
 from meshproof.lab.faults.steps.node import node_path
 from meshproof.lab.topology import LabNode
+from meshproof.model.quantity import parse_quantity
 
 PODS = "/api/v1/namespaces/default/pods"
 SERVICES = "/api/v1/namespaces/default/services"

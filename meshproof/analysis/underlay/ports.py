@@ -195,7 +195,7 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
 def skip_mesh_ports(plan: Plan, port_plan: PortPlan) -> Verdict | None:
     """Return the verdict for NET-UNDR-011 if there is no mesh control plane port on any node, else None."""
     expected = "the mesh's control-plane port is not filtered between regions"
-    if plan.cni is Cni.CALICO_BGP and not plan.federation:
+    if plan.cni is Cni.CALICO_BGP and not plan.cni_settings.federation:
         return not_applicable(expected, "cni.federation is off: no node connects to a remote API server")
     if len(port_plan.managed_regions) == len(plan.regions):
         return not_tested(expected, MANAGED, opt_in=True)

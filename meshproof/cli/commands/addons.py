@@ -1,5 +1,6 @@
 """`meshproof addons`: install the add-ons in existing clusters."""
 
+import json
 from pathlib import Path
 
 import click
@@ -31,6 +32,4 @@ def addons(file: Path, state: Path) -> None:
     click.echo(f"{environment.name}: installed {', '.join(selected_addons(environment)) or 'nothing'}")
     database = with_database_access(environment, folder).database
     if database and database.access and database != environment.database:
-        click.echo(
-            f"To verify the database, set database.access to {database.access.model_dump_json(exclude_defaults=True)}"
-        )
+        click.echo(f"To verify the database, set database.access to {json.dumps(database.access.dump())}")

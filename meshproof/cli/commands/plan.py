@@ -4,9 +4,9 @@ import click
 
 from meshproof.cli.output import echo_tables
 from meshproof.cli.provisioning import load_pipeline
+from meshproof.model.values import serialize_memory
 from meshproof.provision.addons.stage import check_addons, check_node_counts
 from meshproof.provision.environment.sections.provider import CloudSettings
-from meshproof.provision.environment.values import serialize_memory
 from meshproof.provision.infrastructure.cost import describe_cost
 
 

@@ -20,5 +20,5 @@ def validate(file: Path, no_credentials: bool) -> None:
             click.echo(f"warning: {missing_extra(extra)}", err=True)
     click.echo(
         f"{file} is valid: {environment.name}, {pluralize(len(environment.regions), 'region')}, "
-        f"{environment.cni.kind.value}, provider {environment.provider.kind}"
+        f"{environment.cni.value}, provider {environment.provider.kind}"
     )

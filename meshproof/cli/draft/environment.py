@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -20,8 +21,8 @@ from meshproof.cli.draft.survey import K3S_ARGUMENTS, Survey
 from meshproof.kube.cluster import Cluster
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import UnderlayPlan
-from meshproof.provision.environment.sections.regions import Region
+from meshproof.model.plan import RegionPlan, UnderlayPlan
+from meshproof.model.section import keys
 from meshproof.provision.errors import ProvisionError
 
 REGION_LABEL = "topology.kubernetes.io/region"
@@ -182,8 +183,8 @@ def _sections(regions: Mapping[str, Survey]) -> Iterator[list[str]]:
 
 
 def _region(survey: Survey) -> Entries:
-    fields = Region.model_fields
-    return {key: survey.region.get(key, MISSING) for key in fields if key in survey.region or fields[key].is_required()}
+    required = {key for key, field in keys(RegionPlan).items() if field.default is dataclasses.MISSING}
+    return {key: survey.region.get(key, MISSING) for key in keys(RegionPlan) if key in {*survey.region, *required}}
 
 
 def _underlay(surveys: Sequence[Survey]) -> Entries:

@@ -48,7 +48,7 @@ class FaultDurations:
         timeout = max(plan.budgets.rto, OPERATION_TIMEOUTS[engine]) + OVERRUN
         if takes_majority(plan, experiment):
             return cls(zero, timeout, plan.budgets.rejoin)
-        hold = DEFAULT_HOLDS.get(engine, zero) if plan.outage_hold is None else plan.outage_hold
+        hold = DEFAULT_HOLDS.get(engine, zero) if plan.outages.hold is None else plan.outages.hold
         return cls(hold if experiment.mode in REGION_LOSS_MODES else zero, timeout, zero)
 
     @property

@@ -143,7 +143,7 @@ class ProbeMonitor:
         from meshproof.kube.database import database_container, is_member
 
         plan = self._mesh.fleet.plan
-        database, policy = database_of(plan), plan.policy or PolicyPlan((), ())
+        database, policy = database_of(plan), plan.policy or PolicyPlan()
         needed = {flow.target for flow in policy.allow if flow.source == DATABASE}
         labels = {(role.key, role.value) for role in policy.roles if role.name in needed}
 

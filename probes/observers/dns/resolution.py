@@ -479,8 +479,8 @@ def build_queries(
         return DnsQuery(client.resolver, DNS_PORT, region, False, purpose, name, owner, **options)
 
     yield local(QueryPurpose.LOCAL, client.api_service_name, region)
-    if plan.external_name:
-        yield local(QueryPurpose.EXTERNAL, plan.external_name, "")
+    if plan.dns.external_name:
+        yield local(QueryPurpose.EXTERNAL, plan.dns.external_name, "")
     for other in plan.regions:
         zone = shared_zone(plan, other.name)
         if databases:

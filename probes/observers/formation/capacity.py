@@ -10,9 +10,9 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     select_database_pods,
 )
-from meshproof.kube.quantity import parse_bytes, parse_millicores, pod_requests
 from meshproof.model.facts import NodeCapacity
 from meshproof.model.plan import DatabasePlan
+from meshproof.model.quantity import parse_bytes, parse_millicores, pod_requests
 
 CPU, MEMORY = "cpu", "memory"
 TERMINAL_PHASES = ("Succeeded", "Failed")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from http import HTTPStatus
+from typing import cast
 
 from meshproof.analysis.parsers.cockroach import PROGRAM, STARTS, StartCommand, try_parse_start
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -19,7 +20,7 @@ from meshproof.kube.database import (
 )
 from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
-from meshproof.model.plan import DatabasePlan
+from meshproof.model.plan import DatabasePlan, Engine
 from meshproof.probes.observers.formation.workloads import account_of
 
 
@@ -37,7 +38,7 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
             continue
         plan = replace(
             plan,
-            engine=engine,
+            engine=cast(Engine, engine),
             ports=_ports(container),
             replicas=len(members),
             service_account=account_of(members[0]),

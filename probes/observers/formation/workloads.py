@@ -20,7 +20,6 @@ from meshproof.kube.database import (
     service_selects,
 )
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.quantity import parse_bytes, pod_requests
 from meshproof.model.facts import (
     BindingSubject,
     DatabasePod,
@@ -33,6 +32,7 @@ from meshproof.model.facts import (
     Workloads,
 )
 from meshproof.model.plan import DatabasePlan
+from meshproof.model.quantity import parse_bytes, pod_requests
 from meshproof.probes.observers.formation.capacity import CPU, MEMORY, read_node_capacities
 from meshproof.probes.observers.observer import merge_facts, observer
 from meshproof.probes.runtime.deploy import is_ready

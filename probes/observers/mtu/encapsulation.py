@@ -350,7 +350,11 @@ class _EncapsulationObserver:
                 self._add_gap(host, "tunnel devices", error, "tunnels", "crafted")
                 continue
             devices[host] = parse_tunnel_devices(
-                host.region, host.node, response[0]["links"], self.encapsulation, self.mesh.fleet.plan.tunnel_port
+                host.region,
+                host.node,
+                response[0]["links"],
+                self.encapsulation,
+                self.mesh.fleet.plan.cni_settings.tunnel_port,
             )
             if not devices[host]:
                 kind = TUNNEL_KINDS[self.encapsulation]
@@ -546,7 +550,7 @@ class _EncryptionObserver(_EncapsulationObserver):
         plan = self.mesh.fleet.plan
         filters = {
             "filter": capture_filter((), (pod.udp_port for pod in self.pods.values()), plain=True),
-            "sample_filter": ciphertext_filter(plan.encryption, plan.wireguard_port),
+            "sample_filter": ciphertext_filter(plan.cni_settings.encryption, plan.wireguard_port),
         }
         return [{**operation, **filters} for operation in super()._capture_operations(location)]
 
@@ -567,7 +571,7 @@ class _EncryptionObserver(_EncapsulationObserver):
     def _sent_to(self, host: ProbePod, destinations: Iterable[str]) -> bool:
         """Return whether a destination is this node. With native routing, Cilium sends ESP to the node's router IP."""
         plan = self.mesh.fleet.plan
-        by_router_ip = plan.vpc_routes_pods and plan.encryption is Encryption.IPSEC
+        by_router_ip = plan.vpc_routes_pods and plan.cni_settings.encryption is Encryption.IPSEC
         return any(
             address == host.address or (by_router_ip and covers(plan.region(host.region).pod_cidrs, address))
             for address in map(IPv4Address, destinations)

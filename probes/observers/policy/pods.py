@@ -106,7 +106,7 @@ class PolicyPodSet:
 def may_spoof(fleet: Fleet) -> bool:
     """Return whether test pods may have CAP_NET_RAW: only with `probes.capture`, and only in the probe namespace."""
     policy = fleet.plan.policy
-    in_probe_namespace = policy is not None and policy.namespace in ("", fleet.probe_namespace)
+    in_probe_namespace = policy is not None and policy.namespace in (None, fleet.probe_namespace)
     return in_probe_namespace and Capability.PACKET_CAPTURE in fleet.capabilities
 
 

@@ -1,15 +1,12 @@
-"""The environment file's sections for probe sources and targets: `outside`, `ssh`, `dns`, `egress` and `probes`."""
+"""The environment file's sections for probe sources: `outside`, `ssh` and `probes`."""
 
 from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from pydantic import Field, StrictBool
-
 from meshproof.model.fleet import DEFAULT_FULL_MESH_LIMIT, DEFAULT_REQUEST_TIMEOUT, PodSettings
-from meshproof.model.plan import DnsPlan
-from meshproof.provision.environment.sections.section import Section
-from meshproof.provision.environment.values import (
+from meshproof.model.section import Section, setting
+from meshproof.model.values import (
     Address,
     Command,
     Cpu,
@@ -17,120 +14,92 @@ from meshproof.provision.environment.values import (
     DnsName,
     DnsNames,
     Duration,
-    ExternalName,
     FilePath,
-    IntRange,
+    Flag,
     JumpHost,
     Memory,
     PodLabels,
     Port,
     UserName,
     Word,
+    between,
+    serialize_cpu,
+    serialize_memory,
 )
 
 
 class Outside(Section):
     """An unauthorized host outside all regions, used as a vantage point."""
 
-    command: Command = Field(
-        description="the command prefix for running a program on the host", examples=[["ssh", "probe@vantage.example"]]
+    command: Command = setting(
+        "the command prefix for running a program on the host", example=["ssh", "probe@vantage.example"]
     )
-    address: Address | None = Field(default=None, description="its public source address", examples=["198.51.100.66"])
+    address: Address | None = setting("its public source address", default=None, example="198.51.100.66")
 
 
 class Ssh(Section):
     """SSH access to the nodes, for checks that need a root shell."""
 
-    user: UserName = Field(description="the login user: root, or a user with passwordless sudo", examples=["ubuntu"])
-    identity_file: FilePath | None = Field(
-        default=None,
-        description="the private key file; by default the SSH agent and ssh's default keys",
-        examples=["~/.ssh/mesh"],
+    user: UserName = setting("the login user: root, or a user with passwordless sudo", example="ubuntu")
+    identity_file: FilePath | None = setting(
+        "the private key file; by default the SSH agent and ssh's default keys", default=None, example="~/.ssh/mesh"
     )
-    known_hosts: FilePath | None = Field(
-        default=None,
-        description="the file with the nodes' host keys, which are always verified; by default ~/.ssh/known_hosts",
+    known_hosts: FilePath | None = setting(
+        "the file with the nodes' host keys, which are always verified; by default ~/.ssh/known_hosts", default=None
     )
-    port: Port = Field(default=22, description="the SSH port")
-    jump: JumpHost | None = Field(default=None, description="the jump host", examples=["ubuntu@bastion.example.net"])
-
-
-class DnsSettings(Section):
-    """An external name to resolve, and the objects of cluster DNS that the RBAC roles cover."""
-
-    external_name: ExternalName | None = Field(
-        default=None, description="a name outside all clusters that must resolve", examples=["www.example.net"]
-    )
-    namespace: DnsLabel = Field(default=DnsPlan.namespace, description="the namespace of the DNS servers")
-    config_maps: tuple[DnsName, ...] = Field(
-        default=DnsPlan.config_maps, description="the ConfigMaps of DNS servers and caches that the verifier may read"
-    )
-    deployment: DnsName = Field(
-        default=DnsPlan.deployment, description="the Deployment to scale to zero for a DNS outage"
-    )
-
-
-class Egress(Section):
-    """An external TCP server that responds with the client's source address on one line."""
-
-    address: Address = Field(description="its address", examples=["198.51.100.10"])
-    port: Port = Field(description="its TCP port", examples=[80])
+    port: Port = setting("the SSH port", default=22)
+    jump: JumpHost | None = setting("the jump host", default=None, example="ubuntu@bastion.example.net")
 
 
 class Quantities(Section):
     """The requests or limits of a container."""
 
-    cpu: Cpu | None = Field(default=None, description="cores or millicores", examples=["100m"])
-    memory: Memory | None = Field(default=None, description="bytes", examples=["256Mi"])
-    ephemeral_storage: Memory | None = Field(default=None, alias="ephemeral-storage", description="bytes")
+    cpu: Cpu | None = setting("cores or millicores", default=None, example="100m")
+    memory: Memory | None = setting("bytes", default=None, example="256Mi")
+    ephemeral_storage: Memory | None = setting("bytes", default=None, name="ephemeral-storage")
 
     def pairs(self) -> tuple[tuple[str, str], ...]:
         """Return (resource, quantity) in the notation of Kubernetes."""
-        return tuple((name, str(value)) for name, value in self.model_dump(by_alias=True, exclude_none=True).items())
+        sizes = {"memory": self.memory, "ephemeral-storage": self.ephemeral_storage}
+        cpu = [("cpu", str(serialize_cpu(self.cpu)))] if self.cpu else []
+        return *cpu, *((name, str(serialize_memory(size))) for name, size in sizes.items() if size)
 
 
 class Resources(Section):
     """The resources of a container, as in a pod spec."""
 
-    requests: Quantities = Field(default=Quantities(), description="the requests")
-    limits: Quantities = Field(default=Quantities(), description="the limits")
+    requests: Quantities = setting("the requests", default=Quantities())
+    limits: Quantities = setting("the limits", default=Quantities())
 
 
 class Probes(Section):
     """The probe pods that are deployed in each cluster."""
 
-    image: Word = Field(default="python:3.12-slim", description="any container image with Python 3.8 or later")
-    namespace: DnsLabel = Field(default="meshproof", description="the namespace of the probe pods")
-    host_network: StrictBool = Field(
-        default=True,
-        description="whether probe pods may use hostNetwork, which node-level checks require",
+    image: Word = setting("any container image with Python 3.8 or later", default="python:3.12-slim")
+    namespace: DnsLabel = setting("the namespace of the probe pods", default="meshproof")
+    host_network: Flag = setting(
+        "whether probe pods may use hostNetwork, which node-level checks require", default=True
     )
-    capture: StrictBool = Field(
-        default=False,
-        description="whether hostNetwork probes and policy test pods get NET_RAW, to capture and craft packets",
+    capture: Flag = setting(
+        "whether hostNetwork probes and policy test pods get NET_RAW, to capture and craft packets", default=False
     )
-    workload_access: Literal["none", "send", "listen"] = Field(
-        default="none",
-        description="send: probe from the network namespaces of the real database pods and clients, which needs "
+    workload_access: Literal["none", "send", "listen"] = setting(
+        "send: probe from the network namespaces of the real database pods and clients, which needs "
         "hostPID and SYS_ADMIN on their nodes; listen: also open UDP and SCTP listeners in those of the database pods",
+        default="none",
     )
-    pull_secret: DnsNames = Field(default=(), description="an image pull Secret in that namespace, or a list of them")
-    resources: Resources | None = Field(default=None, description="replaces the resources of every container")
-    priority_class: DnsName | None = Field(default=None, description="the PriorityClass of every pod")
-    labels: PodLabels = Field(
-        default_factory=dict, description="additional labels of every pod", examples=[{"team": "network"}]
-    )
-    per_node: Annotated[int, IntRange(1, 50)] = Field(
-        default=1, description="probe pods in the pod network on each node"
-    )
-    full_mesh_limit: Annotated[int, IntRange(1, 10_000_000)] = Field(
-        default=DEFAULT_FULL_MESH_LIMIT,
-        description="most ordered pairs of pods, and of nodes, to probe exhaustively; above it, a sample covers "
+    pull_secret: DnsNames = setting("an image pull Secret in that namespace, or a list of them", default=())
+    resources: Resources | None = setting("replaces the resources of every container", default=None)
+    priority_class: DnsName | None = setting("the PriorityClass of every pod", default=None)
+    labels: PodLabels = setting("additional labels of every pod", default={}, example={"team": "network"})
+    per_node: Annotated[int, between(1, 50)] = setting("probe pods in the pod network on each node", default=1)
+    full_mesh_limit: Annotated[int, between(1, 10_000_000)] = setting(
+        "most ordered pairs of pods, and of nodes, to probe exhaustively; above it, a sample covers "
         "every node in every directed pair of regions",
+        default=DEFAULT_FULL_MESH_LIMIT,
     )
-    request_timeout: Duration = Field(
-        default=DEFAULT_REQUEST_TIMEOUT,
-        description="limit for one API request or exec, and for how long a failed one is retried",
+    request_timeout: Duration = setting(
+        "limit for one API request or exec, and for how long a failed one is retried", default=DEFAULT_REQUEST_TIMEOUT
     )
 
     def pod_settings(self) -> PodSettings:

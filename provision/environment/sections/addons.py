@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Literal
 
-from pydantic import Field, StrictBool
-
-from meshproof.provision.environment.sections.section import Section
-from meshproof.provision.environment.values import FilePath
+from meshproof.model.section import Section, setting
+from meshproof.model.values import (
+    FilePath,
+    Flag,
+)
 
 Addon = Literal["cni", "dns", "storage", "cockroachdb", "policy"]
 ChartName = Literal["calico", "cilium", "cockroachdb"]
@@ -16,20 +17,18 @@ ChartName = Literal["calico", "cilium", "cockroachdb"]
 class AddonSettings(Section):
     """Exceptions to what the other sections imply. Attaching installs nothing and ignores this section."""
 
-    skip: tuple[Addon, ...] = Field(default=(), description="add-ons that you install yourself", examples=[["storage"]])
-    charts: dict[ChartName, FilePath] = Field(
-        default_factory=dict,
-        description="local Helm charts to use instead of the pinned ones",
-        examples=[{"cilium": "cilium-1.18.12.tgz"}],
+    skip: tuple[Addon, ...] = setting("add-ons that you install yourself", default=(), example=["storage"])
+    charts: dict[ChartName, FilePath] = setting(
+        "local Helm charts to use instead of the pinned ones", default={}, example={"cilium": "cilium-1.18.12.tgz"}
     )
-    values: dict[ChartName, FilePath] = Field(
-        default_factory=dict,
-        description="Helm values files that override the generated values in every region",
-        examples=[{"cockroachdb": "mirror.yaml"}],
+    values: dict[ChartName, FilePath] = setting(
+        "Helm values files that override the generated values in every region",
+        default={},
+        example={"cockroachdb": "mirror.yaml"},
     )
-    license_file: FilePath | None = Field(
-        default=None, description="a file with the CockroachDB licence key; without one, it throttles after 7 days"
+    license_file: FilePath | None = setting(
+        "a file with the CockroachDB licence key; without one, it throttles after 7 days", default=None
     )
-    bgp_password: StrictBool = Field(
-        default=True, description="whether BGP sessions are signed (RFC 2385), which needs CONFIG_TCP_MD5SIG"
+    bgp_password: Flag = setting(
+        "whether BGP sessions are signed (RFC 2385), which needs CONFIG_TCP_MD5SIG", default=True
     )

@@ -91,7 +91,7 @@ class AwsInfrastructure:
 
     def _ensure_vpc(self, run: ProvisioningRun, ec2: Ec2) -> VpcIds:
         region, create = self.plan.region(ec2.region), partial(ensure, ec2, run, name=run.name)
-        vpc = create(resources.VPC, CidrBlock=str(region.network or region.node_cidr))["VpcId"]
+        vpc = create(resources.VPC, CidrBlock=str(region.network))["VpcId"]
         ec2.step.wait_for(vpc, lambda: state_of(ec2.describe("vpcs", VpcIds=[vpc])[0]) == "available")
         zone = preflight.choose_zone(ec2, self.settings)
         subnet = create(resources.SUBNET, VpcId=vpc, CidrBlock=str(region.node_cidr), AvailabilityZone=zone)

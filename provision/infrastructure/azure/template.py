@@ -9,8 +9,8 @@ from math import ceil
 from typing import Any
 
 from meshproof.model.plan import Plan, RegionPlan
+from meshproof.model.values import serialize_port_range
 from meshproof.provision.environment.sections.provider import AzureSettings
-from meshproof.provision.environment.values import serialize_port_range
 from meshproof.provision.infrastructure import GIB, SSH_USER, planned_nodes
 from meshproof.provision.infrastructure.state import ProvisioningRun
 
@@ -86,7 +86,7 @@ class ArmTemplate:
             region.name,
             region,
             [group],
-            addressSpace={"addressPrefixes": [str(region.network or region.node_cidr)]},
+            addressSpace={"addressPrefixes": [str(region.network)]},
             subnets=[{"name": "nodes", "properties": subnet}],
         )
 

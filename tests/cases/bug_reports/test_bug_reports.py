@@ -23,6 +23,7 @@ from meshproof.probes.observers.observer import families
 from meshproof.provision.cloud.aws_facts import parse_networks
 from meshproof.storage.facts import facts_file, read_facts
 from tests.cases.harness import ROOT, judge, plan_of, read_case
+from tests.topologies import vary
 from tests.unit.analysis.formation import database_world
 
 AGENT = AgentPod("eastus", "crdb-eastus-node1", {"spec": {}})
@@ -98,7 +99,7 @@ def agent(case):
 
 def maps(case):
     mesh = Recording("azure-cilium")
-    mesh.plan = replace(mesh.plan, encapsulation=type(mesh.plan.encapsulation)(case["encapsulation"]))
+    mesh.plan = vary(mesh.plan, encapsulation=type(mesh.plan.encapsulation)(case["encapsulation"]))
     observed = mesh.forwarding
     kernel = [route for route in observed.routes if route.node == AGENT.node and route.protocol != "cilium"]
     try:

@@ -23,6 +23,7 @@ from meshproof.provision.environment.errors import EnvironmentFileError
 from tests.cases.bug_reports.test_bug_reports import Recording, recorded
 from tests.cases.harness import judge, plan_of
 from tests.kernel_routes import read_routes
+from tests.topologies import vary
 
 AREAS = ("NET-ADDR", "NET-ROUTE", "NET-MTU", "MESH-CP")
 SINGLE_REPLICA = "NET-ROUTE-004"
@@ -32,7 +33,7 @@ SINGLE_REPLICA = "NET-ROUTE-004"
 class Setup(Recording):
     def __init__(self, profile, **plan):
         super().__init__(profile)
-        self.plan = replace(self.plan, **plan)
+        self.plan = vary(self.plan, **plan)
 
     @property
     def fleet(self):
@@ -104,7 +105,7 @@ def test_refused_files(cni, region, message):
 
 def test_calico_full_mesh():
     mesh = Setup("aws-calico", bgp=BgpTopology.FULL_MESH)
-    mesh.update_regions(route_reflector_selector=None, cluster_id=None)
+    mesh.update_regions(route_reflectors=None, cluster_id=None)
     mesh.update("configuration", "identities", full_node_mesh=True)
     external = [each for each in mesh.routing.sessions if each.peer_as != mesh.plan.region(each.region).as_number]
     internal = [
@@ -135,7 +136,7 @@ def test_calico_shared_asn():
 
 def test_calico_vxlan_without_bgp():
     mesh = Setup("aws-calico", bgp=BgpTopology.NONE, services_routed=False)
-    mesh.update_regions(as_number=None, route_reflector_selector=None, cluster_id=None)
+    mesh.update_regions(as_number=None, route_reflectors=None, cluster_id=None)
     mesh.routing = Routing((), ())
     mesh.update("configuration", "identities", as_number=64512, advertised_service_cidrs=())
     mesh.set("configuration", peerings=(), node_overrides=(), dns_forwards=())
@@ -223,7 +224,7 @@ def test_cilium_in_another_namespace():
     cluster = SimpleNamespace(region="east", items=lambda path, **_: pods, get=lambda path: {"data": path})
     assert [agent.node for agent in list_agents(cluster)] == ["cilium"]
     assert config_map(cluster, "x") == "/api/v1/namespaces/cilium/configmaps/x"
-    mesh = Setup("azure-cilium", cni_namespace="cilium")
+    mesh = Setup("azure-cilium", namespace="cilium")
     (role,) = (role for role in roles(mesh.fleet, "eastus") if role.name == "agent-reader")
     assert {rule.namespace for rule in role.rules} == {"cilium"}
     mesh.update("inventory", "services", lambda service: service.name == "clustermesh-apiserver", namespace="cilium")

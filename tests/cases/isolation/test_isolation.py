@@ -20,6 +20,7 @@ from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import judge, read_case
 from tests.cases.isolation.recorded_api import RecordedApi
+from tests.topologies import vary
 
 HERE = Path(__file__).parent
 DIRECTIONS = {"ingress": Direction.INGRESS, "egress": Direction.EGRESS, "internal": None}
@@ -45,11 +46,10 @@ def observe(case):
     recording = Recording(case["recording"])
     plan, recorded = recording.plan, recording.policies
     roles = (
-        PolicyRole(each.name, each.key, each.value, **case.get("roles", {}).get(each.name, {}))
-        for each in plan.policy.roles
+        PolicyRole(each.name, each.label, **case.get("roles", {}).get(each.name, {})) for each in plan.policy.roles
     )
     roles = tuple(replace(each, namespaces=tuple(each.namespaces)) for each in roles)
-    plan = replace(plan, cni=Cni(case.get("cni", plan.cni)), policy=replace(plan.policy, roles=roles))
+    plan = vary(plan, cni=Cni(case.get("cni", plan.cni)), policy=replace(plan.policy, all_roles=roles))
     clusters = {each.name: RecordedApi(recorded, each.name, case) for each in plan.regions}
     mesh = Mesh(SimpleNamespace(plan=plan, clusters=list(clusters.values())), "cases")
     mesh.cluster = clusters.__getitem__

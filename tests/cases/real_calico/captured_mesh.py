@@ -30,10 +30,11 @@ from meshproof.probes.observers.calico.configuration import read_identity, read_
 from meshproof.probes.observers.calico.forwarding import read_sets
 from meshproof.probes.observers.routing.kernel import read_links
 from tests.kernel_routes import read_routes
+from tests.topologies import vary
 from tests.unit.analysis.world import healthy_world
 
 SYNTHETIC = healthy_world(nodes=2)
-PLAN = replace(SYNTHETIC.plan, encapsulation=Encapsulation.IPIP)
+PLAN = vary(SYNTHETIC.plan, encapsulation=Encapsulation.IPIP)
 EAST, OHIO, WEST = REGIONS = [region.name for region in PLAN.regions]
 NODES = {
     f"r{x}n{y}": Node(
@@ -75,7 +76,7 @@ def mesh(ip_route="ip-route.txt", bird_route="bird-route.txt", **plan):
     ]
     return replace(
         SYNTHETIC,
-        plan=replace(PLAN, **plan),
+        plan=vary(PLAN, **plan),
         inventory=Inventory(tuple(NODES.values()), (), ()),
         addressing=addressing,
         configuration=_configuration(),

@@ -17,6 +17,7 @@ from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.suites.mtu.test_encapsulation import test_no_pod_address_in_outer_headers
 from meshproof.suites.routing.test_convergence import claim_and_release, find_borrowable_address
 from tests.cases.real_calico.captured_mesh import EAST, NODES, OHIO, PLAN, SYNTHETIC, capture, mesh
+from tests.topologies import vary
 from tests.unit.analysis.judges import JUDGES
 from tests.unit.analysis.mtu import test_encapsulation as on_wire
 from tests.unit.analysis.world import address, fail_probes, network, remove_item, where
@@ -185,7 +186,7 @@ def test_tunnel_requirements_need_encapsulation(requirement):
 
 
 def test_unplanned_encapsulation_is_violated():
-    verdict = JUDGES["NET-MTU-006"](replace(SYNTHETIC, plan=replace(PLAN, encapsulation=Encapsulation.NONE)))
+    verdict = JUDGES["NET-MTU-006"](replace(SYNTHETIC, plan=vary(PLAN, encapsulation=Encapsulation.NONE)))
     assert verdict.outcome is VIOLATED
     assert "cni.encapsulation" in verdict.cause
 
@@ -213,7 +214,7 @@ def test_cross_subnet_verdict_ignores_local_traffic(declared, traffic, expected)
     wire = on_wire.build_facts(captures=(on_wire.captured(on_wire.A, extra=packets),))
     addressing = mesh().edit("addressing", "pools", setting(encapsulation_mode="cross-subnet")).addressing
     assert (
-        test_no_pod_address_in_outer_headers(replace(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome
+        test_no_pod_address_in_outer_headers(vary(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome
         is expected
     )
 

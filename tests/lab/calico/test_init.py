@@ -16,7 +16,7 @@ POLICIES = "/apis/crd.projectcalico.org/v1/globalnetworkpolicies"
 
 
 def test_recovers_calico_design(lab, tmp_path):
-    drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "network")
+    drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "networks")
 
     assert drafted.database.engine == POSTGRESQL
     assert "DB-FORM-001" in drafted.scope.exclude, "the draft has no SQL login"

@@ -116,8 +116,8 @@ def test_vantage_points_have_their_addresses(fleet):
 
 def test_rejects_plan_that_differs_from_profile(lab, tmp_path):
     environment = lab_environment("aws-calico", regions=2)
-    region = environment.regions[0].model_copy(update={"as_number": 65000})
-    changed = environment.model_copy(update={"regions": (region, *environment.regions[1:])})
+    region = replace(environment.regions[0], as_number=65000)
+    changed = replace(environment, regions=(region, *environment.regions[1:]))
 
     with pytest.raises(ProvisionError, match="derived from the region and node counts"):
         provider_for(changed).up(changed, folder=tmp_path, progress=NoProgress())
@@ -125,7 +125,7 @@ def test_rejects_plan_that_differs_from_profile(lab, tmp_path):
 
 def test_unknown_name_lists_existing_labs(lab, tmp_path):
     environment = load_environment(lab.folder.environment)
-    other = environment.model_copy(update={"provider": environment.provider.model_copy(update={"name": "missing"})})
+    other = replace(environment, provider=replace(environment.provider, name="missing"))
 
     with pytest.raises(ProvisionError, match="no such lab") as caught:
         provider_for(other).up(other, folder=tmp_path, progress=NoProgress())

@@ -264,7 +264,7 @@ def test_routing_outage_restarts_clustermesh_apiserver(east, outages):
 
 
 def test_init_recovers_design(lab, tmp_path):
-    drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "network", "node_cidr")
+    drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "networks", "node_cidrs")
 
     assert drafted.database is None, "idle pods are no database"
     assert drafted.scope.exclude == ()

@@ -16,6 +16,7 @@ from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.vantage_point import list_vantage_points
 from meshproof.suites.mtu.test_encryption import test_no_cleartext_between_clusters
+from tests.topologies import vary
 
 RULE = "preference 5 ipproto udp dport 8472 lookup 77"
 
@@ -28,7 +29,7 @@ def shell(control):
 
 @pytest.fixture
 def mesh(fleet):
-    with closing(Mesh(replace(fleet, plan=replace(fleet.plan, encryption=Encryption.WIREGUARD)), "wireguard")) as mesh:
+    with closing(Mesh(replace(fleet, plan=vary(fleet.plan, encryption=Encryption.WIREGUARD)), "wireguard")) as mesh:
         yield mesh
 
 

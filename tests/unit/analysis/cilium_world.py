@@ -52,7 +52,7 @@ from meshproof.model.facts import (
     ServiceProbe,
 )
 from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
-from meshproof.model.plan import Budgets, Cni, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import Budgets, Cni, CniSettings, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
 from tests.unit.analysis.world import TCP_PORT, World, mtu_facts
 
 NAMES = ("eastus", "westus", "northeurope")
@@ -74,14 +74,13 @@ def plan(nodes: int = 3) -> Plan:
     return Plan(
         name="demo",
         profile="azure-cilium",
-        cni=Cni.CILIUM_CLUSTERMESH,
-        encapsulation=Encapsulation.VXLAN,
+        cni_settings=CniSettings(Cni.CILIUM_CLUSTERMESH, Encapsulation.VXLAN, services_routed=False),
         regions=tuple(
             RegionPlan(
                 name=name,
-                network=IPv4Network(f"10.{index}.0.0/16"),
-                node_cidr=IPv4Network(f"10.{index}.1.0/24"),
-                pod_cidr=IPv4Network(f"10.{9 + index}.0.0/16"),
+                networks=(IPv4Network(f"10.{index}.0.0/16"),),
+                node_cidrs=(IPv4Network(f"10.{index}.1.0/24"),),
+                pod_cidrs=(IPv4Network(f"10.{9 + index}.0.0/16"),),
                 service_cidr=SERVICES,
                 dns_address=CLUSTER_DNS,
                 node_count=nodes,
@@ -91,7 +90,6 @@ def plan(nodes: int = 3) -> Plan:
             )
             for index, name in enumerate(NAMES, start=1)
         ),
-        services_routed=False,
         budgets=Budgets(convergence=timedelta(seconds=30)),
         database=DatabasePlan(namespaces=tuple((name, name) for name in NAMES)),
         egress=EgressTarget(IPv4Address("198.51.100.10"), 80),

@@ -54,7 +54,7 @@ def widen(region: LabRegion, count: int) -> LabRegion:
     plan = replace(
         region.plan,
         node_count=count,
-        node_cidr=region.plan.node_cidr.supernet(new_prefix=22),
+        node_cidrs=(region.plan.node_cidr.supernet(new_prefix=22),),
         block_size=region.plan.block_size + 1,
     )
     first, blocks = region.nodes[0], list(plan.pod_cidr.subnets(new_prefix=plan.block_size))

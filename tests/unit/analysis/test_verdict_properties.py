@@ -11,8 +11,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from meshproof.model.facts import CloudVpc, ProbeOutcome
-from meshproof.model.plan import Encapsulation
+from meshproof.model.plan import Encapsulation, RouteReflectors
 from meshproof.model.verdict import Outcome
+from tests.topologies import vary
 from tests.unit.analysis.judges import JUDGES, ids_with_outcome, verdicts
 from tests.unit.analysis.test_faults import FAULTS, HEALTHY
 from tests.unit.analysis.world import healthy_world, remove_item
@@ -109,7 +110,7 @@ def test_verdicts_are_deterministic(fault):
 def test_undeclared_features_are_skipped():
     world = replace(
         HEALTHY,
-        plan=replace(HEALTHY.plan, egress=None, encapsulation=Encapsulation.NONE),
+        plan=vary(HEALTHY.plan, egress=None, encapsulation=Encapsulation.NONE),
     )
     results = verdicts(world)
     for requirement, outcome in (("NET-ROUTE-010", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
@@ -132,7 +133,7 @@ def test_second_vpc_violates_at_most_one_requirement():
 
 
 def test_unrouted_service_cidrs_may_overlap_with_warning():
-    plan = replace(
+    plan = vary(
         HEALTHY.plan,
         services_routed=False,
         regions=tuple(replace(r, service_cidr=HEALTHY.plan.regions[0].service_cidr) for r in HEALTHY.plan.regions),
@@ -153,7 +154,8 @@ def test_requires_two_route_reflectors():
     plan = replace(
         HEALTHY.plan,
         regions=tuple(
-            replace(r, route_reflector_nodes=(f"{r.name}-node-1", f"{r.name}-node-2")) for r in HEALTHY.plan.regions
+            replace(r, route_reflectors=RouteReflectors(nodes=(f"{r.name}-node-1", f"{r.name}-node-2")))
+            for r in HEALTHY.plan.regions
         ),
     )
     doubled = verdicts(replace(HEALTHY, plan=plan))["NET-ROUTE-004"]
@@ -165,7 +167,8 @@ def test_missing_named_reflector_is_violation():
     plan = replace(
         HEALTHY.plan,
         regions=tuple(
-            replace(r, route_reflector_nodes=(f"{r.name}-node-1", f"{r.name}-node-9")) for r in HEALTHY.plan.regions
+            replace(r, route_reflectors=RouteReflectors(nodes=(f"{r.name}-node-1", f"{r.name}-node-9")))
+            for r in HEALTHY.plan.regions
         ),
     )
     assert JUDGES["NET-ROUTE-004"](replace(HEALTHY, plan=plan)).outcome is Outcome.VIOLATED

@@ -8,13 +8,12 @@ import yaml
 from meshproof.cli.commands import outage
 from meshproof.cli.main import main
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
-from meshproof.model.plan import Budgets
-from meshproof.provision.environment.sections.database import Database
+from meshproof.model.plan import Budgets, DatabasePlan, OutageSettings
 from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, Model
 from tests.unit.scenarios.survival.virtual_time import Clock
 
 FLEET = Fleet(
-    replace(PLAN, budgets=Budgets(), outage_hold=None),
+    replace(PLAN, budgets=Budgets(), outages=OutageSettings(hold=None)),
     "attach",
     (),
     frozenset({Capability.DATABASE_PODS}),
@@ -67,4 +66,4 @@ def test_takes_the_options_of_a_run(plan, options, code, text):
 @pytest.mark.parametrize("query", ["DELETE FROM orders", "SELECT 1; COMMIT; DELETE FROM orders"])
 def test_canary_must_be_one_select(query):
     with pytest.raises(ValueError, match="single SELECT"):
-        Database.model_validate(yaml.safe_load(f"canaries: {{a: {{database: shop, query: {query}}}}}"))
+        DatabasePlan.parse(yaml.safe_load(f"canaries: {{a: {{database: shop, query: {query}}}}}"))

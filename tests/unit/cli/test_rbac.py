@@ -1,7 +1,6 @@
 """`meshproof rbac` grants what the environment file needs, and nothing else."""
 
 from collections import namedtuple
-from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -14,6 +13,7 @@ from meshproof.probes.runtime.permissions import dns_rules, roles
 from meshproof.probes.runtime.rbac import rbac_objects
 from meshproof.provision.environment.file import load_environment
 from tests.paths import ROOT
+from tests.topologies import vary
 
 Grant = namedtuple("Grant", "verb group resource name namespace")
 SAMPLES = ["aws-calico", "azure-cilium"]
@@ -56,7 +56,7 @@ def writes(objects):
 
 @pytest.mark.parametrize("cni", Cni)
 def test_the_manifest_grants_exactly_the_rules(cni):
-    plan = replace(load_environment(ROOT / "examples/environments/aws-calico.yaml", kubeconfigs=False).plan(), cni=cni)
+    plan = vary(load_environment(ROOT / "examples/environments/aws-calico.yaml", kubeconfigs=False).plan(), cni=cni)
     fleet = Fleet(plan, "attach", (), frozenset(Capability), outage_timer=True, partition_image="nft")
     needed = roles(fleet, "us-east-1", "kube-system", policy_dry_run=True)
     rules = {(r.verb, r.group, r.resource, r.name, r.namespace) for role in needed for r in role.rules}

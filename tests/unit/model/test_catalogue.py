@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,7 @@ from meshproof.model.catalogue import CatalogueError, Level, load_catalogue
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Fleet
 from meshproof.model.verdict import Outcome, Verdict
 from tests.catalogue_files import write_catalogue
-from tests.topologies import aws_calico
+from tests.topologies import aws_calico, vary
 
 SUITES = Path(__file__).parents[3] / "suites"
 
@@ -53,7 +52,7 @@ def test_titles_are_unique_sentences(catalogue):
 
 
 def fleet_of(*capabilities, **changes):
-    return Fleet(replace(aws_calico("prod").plan, **changes), "attach", (), frozenset(capabilities))
+    return Fleet(vary(aws_calico("prod").plan, **changes), "attach", (), frozenset(capabilities))
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ def sample(kind, **changes):
         data |= {"profile": "custom", "cni": {"kind": kind}, "regions": [merged(each, bgp) for each in data["regions"]]}
     client = {"label": "app=cockroachdb-client", "namespace": [each["name"] for each in data["regions"]]}
     data["policy"]["roles"]["client"] = client
-    return Environment.model_validate(merged(data, changes))
+    return Environment.parse(merged(data, changes))
 
 
 @dataclass(frozen=True)

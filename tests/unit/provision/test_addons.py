@@ -20,12 +20,12 @@ from meshproof.analysis.policy.read import ApiObject, world_from
 from meshproof.analysis.policy.remainder.search import Remainder, compute_remainder
 from meshproof.cli.main import main
 from meshproof.model.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
+from meshproof.model.plan import PolicyPlan
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.provision.addons import cilium, cockroachdb, dns, network_sets, policy, storage
 from meshproof.provision.addons.cluster import ClusterNode
 from meshproof.provision.addons.stage import check_addons, required_tools, with_database_access
-from meshproof.provision.environment.sections.policy import PolicyIntent
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.incluster.network_set_sync import addresses
 from meshproof.suites.routing.test_ip_pools import test_remote_cidrs_have_disabled_pools
@@ -324,12 +324,12 @@ def test_licence_goes_through_stdin_once(tmp_path):
 def test_external_destination_can_be_declared(kind, cidr):
     allow = [{"from": "database", "to": "database", "ports": [26257]}, {"from": "database", "to": cidr, "ports": [443]}]
     plan = sample(kind, policy={"allow": allow}).plan()
-    assert PolicyIntent.from_plan(plan.policy).plan() == plan.policy
+    assert PolicyPlan.parse(plan.policy.dump()) == plan.policy
     plan = replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
     world, roles = policy_world(kind, plan)
     pods = [pod for pod, role in roles if role == "database"]
     assert not compute_remainder(plan, world, pods, frozenset()).excess
-    undeclared = replace(plan, policy=replace(plan.policy, external=()))
+    undeclared = replace(plan, policy=replace(plan.policy, all_flows=plan.policy.allow))
     assert compute_remainder(undeclared, world, pods, frozenset()).excess
 
 
@@ -361,7 +361,7 @@ def test_policy_for_a_role_exceeds_only_a_narrower_role(kind, role, narrower):
         return replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
 
     plan = plan_with(role)
-    assert PolicyIntent.from_plan(plan.policy).plan() == plan.policy
+    assert PolicyPlan.parse(plan.policy.dump()) == plan.policy
     world, roles = policy_world(kind, plan)
     pods = [pod for pod, name in roles if name == "database"]
     assert compute_remainder(plan, world, pods) == Remainder()

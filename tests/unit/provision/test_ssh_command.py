@@ -24,7 +24,7 @@ def effective_config(command: tuple[str, ...]) -> dict[str, str]:
 
 
 def settings(**ssh: object) -> Ssh:
-    return Ssh.model_validate({"user": "ubuntu"} | ssh)
+    return Ssh.parse({"user": "ubuntu"} | ssh)
 
 
 @needs_ssh

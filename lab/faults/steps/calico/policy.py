@@ -130,7 +130,7 @@ class CreateNetworkSet:
     def apply(self, control: Control) -> None:
         """Create the network set."""
         manifest = cluster_object("GlobalNetworkSet", _SET, {"nets": [f"{pod_address(control, self.remote)}/32"]})
-        manifest["metadata"]["labels"] = (control.plan.policy or PolicyPlan((), ())).labels(DATABASE_ROLE, self.remote)
+        manifest["metadata"]["labels"] = (control.plan.policy or PolicyPlan()).labels(DATABASE_ROLE, self.remote)
         control.create(self.region, _SETS, manifest)
 
     def heal(self, control: Control, saved: None) -> None:

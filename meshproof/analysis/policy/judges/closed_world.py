@@ -109,7 +109,7 @@ def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IpAd
         if pod.labels.get(role.key) == role.value or (pod.cluster, pod.namespace, pod.name) in members
     ]
     planned = [
-        replace(planned_pod(plan, region.name), address=region.pod_cidr[-1])
+        replace(planned_pod(plan, region.name), address=region.pod_cidrs[0][-1])
         for region in plan.regions
         if all(pod.cluster != region.name for pod in database)
     ]

@@ -58,7 +58,7 @@ def is_local_dns_query(flow: ObservedFlow) -> bool:
 
 def intent_of(plan: Plan) -> PolicyPlan:
     """Return the plan's policy intent, or an empty one."""
-    return plan.policy or PolicyPlan((), ())
+    return plan.policy or PolicyPlan()
 
 
 def planned_pod(plan: Plan, region: str) -> Endpoint:
@@ -68,7 +68,7 @@ def planned_pod(plan: Plan, region: str) -> Endpoint:
     return Endpoint(
         member.pod,
         EndpointKind.POD,
-        plan.region(region).pod_cidr[1],
+        plan.region(region).pod_cidrs[0][1],
         region,
         database.namespace(region),
         f"node of {region}",

@@ -197,8 +197,8 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
             purpose, protocol, port = "VXLAN", UDP, (number, number)
         case Encapsulation.GENEVE:
             purpose, protocol, port = "Geneve", UDP, (GENEVE_PORT, GENEVE_PORT)
-    if plan.tunnel_port:
-        port = (plan.tunnel_port, plan.tunnel_port)
+    if plan.cni_settings.tunnel_port:
+        port = (plan.cni_settings.tunnel_port, plan.cni_settings.tunnel_port)
     nodes = plan.node_cidrs
     return [
         RequiredIngress(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions
@@ -208,7 +208,7 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
 def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require WireGuard or ESP from all node CIDRs. Before 1.18, Cilium sends ESP inside its tunnel, if it has one."""
     nodes, port = plan.node_cidrs, plan.wireguard_port
-    if plan.encryption is Encryption.WIREGUARD:
+    if plan.cni_settings.encryption is Encryption.WIREGUARD:
         return [RequiredIngress(region.name, "WireGuard", flows(nodes, UDP, (port, port))) for region in plan.regions]
     return [RequiredIngress(region.name, "IPsec", flows(nodes, ESP)) for region in plan.regions] + tunnel_ingress(plan)
 
@@ -328,7 +328,7 @@ def forbidden_flows(plan: Plan, port_plan: PortPlan) -> list[tuple[str, FlowSet]
         *((PortRole.MESH_CONTROL_PLANE, port) for port in port_plan.mesh_node_ports),
         *((PortRole.DATABASE, port) for port in port_plan.database),
     ]
-    tunnel_ports = dict.fromkeys(filter(None, (*TUNNEL_PORTS, plan.tunnel_port)))
+    tunnel_ports = dict.fromkeys(filter(None, (*TUNNEL_PORTS, plan.cni_settings.tunnel_port)))
     return [
         ("the tunnel", flows([ANYWHERE], IPIP)),
         *(("the tunnel", flows([ANYWHERE], UDP, (port, port))) for port in tunnel_ports),

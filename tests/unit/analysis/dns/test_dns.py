@@ -7,7 +7,7 @@ import pytest
 
 from meshproof.model.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
 from meshproof.model.facts.repetition import Repetition
-from meshproof.model.plan import Budgets
+from meshproof.model.plan import Budgets, DnsPlan
 from meshproof.model.verdict import Outcome
 from meshproof.suites.dns import test_config, test_resolution
 from tests.topologies import aws_calico, azure_cilium
@@ -542,7 +542,7 @@ def test_local_or_external_name_fails(lab, plan, dns, purpose):
 
 
 def test_unset_external_name_warns(plan, dns):
-    verdict = test_resolution.test_local_and_external_names_resolve(replace(plan, external_name=None), dns)
+    verdict = test_resolution.test_local_and_external_names_resolve(replace(plan, dns=DnsPlan(external_name=None)), dns)
     assert verdict.outcome is MET
     assert "dns.external_name" in verdict.warnings[0]
 

@@ -35,7 +35,7 @@ from meshproof.suites.underlay.test_encapsulation import (
     test_tunnels_are_closed_to_internet,
     test_underlay_carries_tunnel_packets,
 )
-from tests.topologies import aws_calico
+from tests.topologies import aws_calico, vary
 from tests.unit.analysis.dns.dns_world import admin_ssh_control
 
 LAB = aws_calico("wire", regions=2, nodes=2)
@@ -164,7 +164,7 @@ def test_conforming_facts_are_met():
 
 
 def test_not_applicable_without_encapsulation():
-    plan = replace(PLAN, encapsulation=Encapsulation.NONE)
+    plan = vary(PLAN, encapsulation=Encapsulation.NONE)
     assert set(outcomes(EncapsulationFacts(), plan).values()) == {Outcome.NOT_APPLICABLE}
 
 
@@ -231,7 +231,7 @@ def test_wildcard_device_accepts_any_vni():
 
 
 def test_ipip_needs_no_port_or_vni():
-    plan = replace(PLAN, encapsulation=Encapsulation.IPIP)
+    plan = vary(PLAN, encapsulation=Encapsulation.IPIP)
     header = {"protocol": 4, "port": None, "vni": None, "dont_fragment": True}  # DF is copied from the inner header
     devices = tuple(replace(device, kind="ipip", port=None, vni=None) for device in build_facts().tunnels)
     captures = tuple(

@@ -31,6 +31,7 @@ from meshproof.suites.mtu.test_path_mtu import (
     test_pod_mtu_allows_for_overhead,
     test_pod_mtu_is_consistent,
 )
+from tests.topologies import vary
 from tests.unit.analysis.world import healthy_world, remove_item
 
 WORLD = healthy_world()
@@ -130,7 +131,7 @@ def jumbo(pod_mtu):
 
 
 def test_aws_peering_limits_jumbo_frames():
-    ipip = replace(plan_for("aws", 9001), encapsulation=Encapsulation.IPIP)
+    ipip = vary(plan_for("aws", 9001), encapsulation=Encapsulation.IPIP)
     verdict = test_pod_mtu_allows_for_overhead(ipip, jumbo(pod_mtu=8981))
     assert verdict.outcome is Outcome.VIOLATED
     assert "at most 8480" in verdict.findings[0].expected
@@ -344,7 +345,7 @@ def test_ipip_check_applies_only_to_azure():
 
 
 def test_detects_ipip_in_plan_pools_and_nodes():
-    planned = replace(AZURE, plan=replace(AZURE.plan, encapsulation=Encapsulation.IPIP))
+    planned = replace(AZURE, plan=vary(AZURE.plan, encapsulation=Encapsulation.IPIP))
     assert ipip(planned).findings[0].subject == "the plan"
     pool = AddressPool("us-east-2", "spare", IPv4Network("192.168.70.0/24"), True, False, "ipip", "always", 26)
     assert "pool spare" in ipip(AZURE.add("addressing", "pools", pool)).findings[0].subject

@@ -12,6 +12,7 @@ from meshproof.analysis.policy.read import world_of
 from meshproof.model.facts import PolicyObject
 from meshproof.model.plan import Cni
 from meshproof.suites.policy.test_rules import test_selectors_are_satisfiable
+from tests.topologies import vary
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.test_lint import lint_texts
 from tests.unit.analysis.policy.test_remainder import (
@@ -123,7 +124,7 @@ def test_unidentified_cni_must_be_seen_to_enforce(probed):
     policies = observed(deny)
     policies = replace(policies, objects=tuple(replace(policies.objects[0], region=each) for each in world.REGIONS))
     facts = world.enforcement() if probed else replace(world.enforcement(), trials=())
-    violations, gaps = remainder_findings(replace(world.PLAN, cni=Cni.NATIVE), policies, facts, EGRESS)
+    violations, gaps = remainder_findings(vary(world.PLAN, cni=Cni.NATIVE), policies, facts, EGRESS)
     assert not violations
     assert ["no probe shows" in each.observed for each in gaps] == ([] if probed else [True] * 3)
 

@@ -44,7 +44,7 @@ from meshproof.suites.reachability.test_performance import (
     test_throughput_of_every_node,
     test_throughput_ratio_within_budget,
 )
-from tests.topologies import aws_calico
+from tests.topologies import aws_calico, vary
 
 PLAN = aws_calico("lab").plan
 A, B, C = (region.name for region in PLAN.regions)
@@ -139,7 +139,7 @@ def test_random_loss_is_not_a_bad_ecmp_path(delayed, expected):
 @pytest.mark.parametrize(("delayed", "outcome"), [(0, MET), (2, INCONCLUSIVE)])
 def test_kernel_that_moves_flows_cannot_rule_out_a_dead_path(delayed, outcome):
     facts = loss(lambda p: p.source == X, held=False, delayed=delayed)
-    assert test_every_source_port_works(replace(PLAN, encapsulation=Encapsulation.VXLAN), facts).outcome is outcome
+    assert test_every_source_port_works(vary(PLAN, encapsulation=Encapsulation.VXLAN), facts).outcome is outcome
 
 
 @pytest.mark.parametrize(

@@ -26,11 +26,12 @@ from meshproof.suites.routing.test_routes import check_node_routes
 from meshproof.suites.routing.test_vpc import test_vpc_routes_pod_cidrs_to_nodes
 from meshproof.suites.underlay import test_security_groups
 from meshproof.suites.underlay.test_vpc import test_routes_lead_to_remote_vpcs
+from tests.topologies import vary
 from tests.unit.analysis.underlay.cloud_world import aws
 from tests.unit.analysis.world import address, healthy_world, network
 
 WORLD = healthy_world()
-PLAN = replace(WORLD.plan, cni=Cni.NATIVE, encapsulation=Encapsulation.NONE, services_routed=False)
+PLAN = vary(WORLD.plan, cni=Cni.NATIVE, encapsulation=Encapsulation.NONE, services_routed=False)
 EAST = PLAN.regions[0]
 NODE = WORLD.inventory.nodes[0]
 DEFAULTS = tuple(
@@ -108,7 +109,7 @@ def test_blocks_are_the_pod_cidrs_of_nodes():
 def test_addresses_from_the_vpc_must_be_declared():
     pod = {"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "n"}, "status": {"podIP": "10.0.1.77"}}
     assert "block_size: 32" in read_addressing(EAST, [node()], [pod]).gaps[0].error
-    region = replace(EAST, block_size=32, pod_cidr=EAST.node_cidr)
+    region = replace(EAST, block_size=32, pod_cidrs=(EAST.node_cidr,))
     addressing = read_addressing(region, [node()], [pod])
     assert [block.cidr for block in addressing.blocks] == [network("10.0.1.77/32")]
     verdict = test_allocation.test_all_cidrs_are_disjoint(

@@ -40,6 +40,7 @@ from meshproof.suites.underlay.test_nodes import (
     test_paths_between_regions_are_private,
 )
 from meshproof.suites.underlay.test_peering import check_peering_lost
+from tests.topologies import vary
 from tests.unit.analysis.world import healthy_world, remove_item, where
 
 OPEN, REFUSED, DROPPED = ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.DROPPED
@@ -107,7 +108,7 @@ def healthy_case(cni=Cni.CALICO_BGP):
             for index, region in enumerate((EAST, OHIO, WEST))
         ),
     )
-    world = replace(world, plan=replace(world.plan, cni=cni))
+    world = replace(world, plan=vary(world.plan, cni=cni))
     port_plan = plan_port_probes(world.plan, world.inventory)
     nodes = port_plan.endpoints
     public = {end: IPv4Address(f"198.18.0.{index}") for index, end in enumerate(nodes, 1)}

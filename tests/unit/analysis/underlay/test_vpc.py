@@ -14,6 +14,7 @@ from meshproof.model.facts import CloudRoute, CloudVpc, Gap, Instance, RouteTarg
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
+from tests.topologies import vary
 from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, CloudWorld, aws, azure, verdicts, violated
 from tests.unit.analysis.world import address, network, remove_item, where
 
@@ -242,7 +243,7 @@ FAULTS = [
         "port 4 instead of protocol 4",
         aws,
         lambda w: with_rule(OHIO, SecurityRule("tunnel", True, TCP, (network("10.0.0.0/8"),), ports=(4, 4)))(
-            without_rule(OHIO, "ipip")(replace(w, plan=replace(w.plan, encapsulation=Encapsulation.IPIP)))
+            without_rule(OHIO, "ipip")(replace(w, plan=vary(w.plan, encapsulation=Encapsulation.IPIP)))
         ),
         ("NET-UNDR-010",),
         ("IP-in-IP (protocol 4)", "rule tunnel opens port 4 of TCP or UDP"),
@@ -526,7 +527,7 @@ def test_judges_each_group_set_separately() -> None:
 
 
 def test_tunnel_rule_not_applicable_without_encapsulation() -> None:
-    world = replace(aws(), plan=replace(aws().plan, encapsulation=Encapsulation.NONE))
+    world = replace(aws(), plan=vary(aws().plan, encapsulation=Encapsulation.NONE))
     assert verdicts(world)["NET-UNDR-010"].outcome is Outcome.NOT_APPLICABLE
 
 

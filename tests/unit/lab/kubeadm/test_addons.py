@@ -3,6 +3,7 @@
 import json
 import os
 import tarfile
+from dataclasses import replace
 
 import pytest
 
@@ -41,7 +42,7 @@ def provide(directory, component, images=None, *, chart=True):
 def test_images_replace_only_their_own_stand_in(directory):
     provide(directory, CALICO)
     real = select_cni(aws_calico("x"))
-    assert (real.real_cni, real.plan.federation, real.plan.waivers) == (True, False, ())
+    assert (real.real_cni, real.plan.cni_settings.federation, real.plan.waivers) == (True, None, ())
     assert topology_from_spec(real.to_spec()) == real
     assert not [build for build in (kubeadm, azure_cilium) if select_cni(build("x")).real_cni]
     assert database_engine("aws-calico") == POSTGRESQL
@@ -65,7 +66,7 @@ def test_add_on_stage_accepts_the_lab(directory, build):
     KubeadmSettings("", str(directory), [], "workloads").write(folder)
 
     settings = addons.settings(folder, topology, ("cni", "cockroachdb", "policy"))
-    environment = lab_environment(topology.profile).model_copy(update={"addons": settings})
+    environment = replace(lab_environment(topology.profile), addons=settings)
 
     check_addons(environment)
     check_node_counts(environment)

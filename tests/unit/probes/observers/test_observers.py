@@ -28,6 +28,7 @@ from meshproof.probes.observers.routing.kernel import read_links
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.kernel_routes import read_routes
+from tests.topologies import vary
 
 CRD = "/apis/crd.projectcalico.org/v1"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
@@ -39,7 +40,7 @@ def named(name, spec=None, **metadata):
 
 def test_unsupported_family_is_empty(make_mesh, make_cluster):
     mesh = make_mesh(make_cluster("eastus"))
-    mesh.fleet = replace(mesh.fleet, plan=replace(mesh.fleet.plan, cni=Cni.CILIUM_CLUSTERMESH))
+    mesh.fleet = replace(mesh.fleet, plan=vary(mesh.fleet.plan, cni=Cni.CILIUM_CLUSTERMESH))
     assert observe("routing", mesh, EMPTY) == Routing((), ())
 
 

@@ -13,6 +13,7 @@ from meshproof.model.plan import Cni
 from meshproof.probes.runtime import deploy, preflight
 from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.probe_pods import ProbePod
+from tests.topologies import vary
 
 NAMESPACE = "/api/v1/namespaces/meshproof"
 PODS = f"{NAMESPACE}/pods"
@@ -328,7 +329,7 @@ def test_disruption_permissions_are_conditional(make_mesh, cluster, calico_pods)
 def test_preflight_checks_configured_cni(make_mesh, cluster):
     cluster.denied.add(("list", "ippools"))
     mesh = make_mesh(cluster)
-    mesh.fleet = replace(mesh.fleet, plan=replace(mesh.fleet.plan, cni=Cni.CILIUM_CLUSTERMESH))
+    mesh.fleet = replace(mesh.fleet, plan=vary(mesh.fleet.plan, cni=Cni.CILIUM_CLUSTERMESH))
     preflight.check(mesh)
     cluster.denied.add(("list", "ciliumnodes"))
     with pytest.raises(MissingPermissions, match=r"list ciliumnodes\.cilium\.io") as caught:

@@ -20,7 +20,7 @@ REGION = "us-east-2"
 
 def fleet_with(**client):
     placed = tuple(replace(role, **client) if role.name == CLIENT else role for role in PLAN.policy.roles)
-    return Fleet(replace(PLAN, policy=replace(PLAN.policy, roles=placed)), "attach", (), frozenset(Capability))
+    return Fleet(replace(PLAN, policy=replace(PLAN.policy, all_roles=placed)), "attach", (), frozenset(Capability))
 
 
 def manifests(fleet, *, may_enter=False):

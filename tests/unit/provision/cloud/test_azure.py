@@ -11,15 +11,14 @@ import pytest
 
 from meshproof.cli.main import main
 from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.model.plan import UnderlayPlan
 from meshproof.model.verdict import Outcome
 from meshproof.provision.cloud import azure
 from meshproof.provision.environment.cloud_facts import read_cloud_file
 from meshproof.provision.environment.model import Environment
-from meshproof.provision.environment.sections.provider import AttachSettings
-from meshproof.provision.environment.sections.regions import Underlay
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.providers.attach import AttachProvider
-from tests.topologies import azure_cilium
+from tests.topologies import azure_cilium, vary
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 LAB = azure_cilium("demo")
@@ -361,7 +360,7 @@ def run_cli(tmp_path, capsys):
     """Return a function that runs `meshproof cloud-facts` and returns (exit code, stdout, stderr)."""
 
     def write(*arguments, **changes):
-        environment = Environment.from_plan(LAB.plan, provider=AttachSettings()).model_copy(update=changes)
+        environment = Environment.from_plan(vary(LAB.plan, **changes))
         (tmp_path / "prod.yaml").write_text(environment.to_yaml())
         return main(["cloud-facts", str(tmp_path / "prod.yaml"), *arguments]), *capsys.readouterr()
 
@@ -390,7 +389,7 @@ def test_command_rejects_saved_responses(run_cli):
 
 
 def test_command_rejects_unsupported_cloud(run_cli):
-    code, _, err = run_cli(profile="custom", underlay=Underlay())
+    code, _, err = run_cli(profile="custom", underlay=UnderlayPlan())
     assert code == 4
     assert "underlay.cloud to be aws or azure" in err
     assert "write the file by hand" in err

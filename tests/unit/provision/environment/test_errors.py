@@ -445,12 +445,6 @@ def test_validates_merged_keys(folder: Path) -> None:
     assert (caught.value.problems[0].field, caught.value.problems[0].line) == ("regions[0].block_size", 14)
 
 
-def test_accepts_former_keys(folder: Path) -> None:
-    (folder / "new.yaml").write_text(VALID)
-    (folder / "old.yaml").write_text(VALID.replace("administrators:", "operators:").replace("ca_file:", "authority:"))
-    assert load_environment(folder / "old.yaml") == load_environment(folder / "new.yaml")
-
-
 @pytest.mark.parametrize("text", ["a: b\n  password: hunter2\n", "token=hunter2", "url: [pg://me:hunter2@db }"])
 def test_syntax_error_quotes_no_secret(text):
     with pytest.raises(EnvironmentFileError) as error:

@@ -13,7 +13,7 @@ def environment(*cidrs):
     document = yaml.safe_load(VALID)
     for region, cidr in zip(document["regions"], cidrs, strict=True):
         region["ipv6_pod_cidr"] = cidr
-    return Environment.model_validate(document)
+    return Environment.parse(document)
 
 
 def test_accepts_dual_stack():

@@ -15,7 +15,7 @@ import pytest
 from meshproof.kube.config import default_kubeconfig
 from meshproof.lab.topology import aws_calico
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
-from meshproof.model.plan import Budgets, Cni, DatabasePlan, Encapsulation, Plan, UnderlayPlan
+from meshproof.model.plan import Budgets, Cni, DatabasePlan, DnsPlan, Encapsulation, Plan, UnderlayPlan
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.schema import SCHEMA_FILE, schema_text
@@ -36,7 +36,7 @@ def sample(name: str) -> Plan:
 
 def environment_with(**settings: object) -> Environment:
     """Return a lab's environment with some top-level keys replaced."""
-    return Environment.model_validate(lab_environment("aws-calico").model_dump(by_alias=True) | settings)
+    return Environment.parse(lab_environment("aws-calico").dump() | settings)
 
 
 @pytest.mark.parametrize("path", sorted(SAMPLES.glob("*.yaml")), ids=lambda path: path.name)
@@ -94,8 +94,8 @@ def test_minimal_sample_defaults() -> None:
     assert plan.budgets.convergence == timedelta(seconds=30)
     assert plan.database is None
     assert plan.egress is None
-    assert plan.underlay == UnderlayPlan()
-    assert plan.external_name is None
+    assert plan.underlay == UnderlayPlan("other", global_vpc=False)
+    assert plan.dns.external_name is None
     assert plan.bulk_bytes == Plan.bulk_bytes
 
 
@@ -111,12 +111,12 @@ def test_resolves_relative_kubeconfig(tmp_path: Path) -> None:
 )
 def test_duration_round_trip(text: str, seconds: float) -> None:
     budgets = {"budgets": {"convergence": text}}
-    environment = Environment.model_validate(lab_environment("aws-calico").model_dump(by_alias=True) | budgets)
+    environment = Environment.parse(lab_environment("aws-calico").dump() | budgets)
     assert environment.budgets.convergence == timedelta(seconds=seconds)
-    value = environment.model_dump(mode="json")["budgets"]["convergence"]
-    assert Environment.model_validate(
-        environment.model_dump(by_alias=True) | {"budgets": {"convergence": value}}
-    ).budgets.convergence == timedelta(seconds=seconds)
+    value = environment.budgets.dump().get("convergence", "30s")
+    assert Environment.parse(environment.dump() | {"budgets": {"convergence": value}}).budgets.convergence == timedelta(
+        seconds=seconds
+    )
 
 
 @pytest.mark.parametrize(
@@ -193,9 +193,9 @@ def test_plan_takes_values_from_file() -> None:
         },
     ).plan()
     assert plan.underlay == UnderlayPlan(
-        "azure", 1400, (IPv4Network("198.51.100.20/32"), IPv4Network("203.0.113.0/28")), ((22, 22), (8000, 8010))
+        "azure", 1400, (IPv4Network("198.51.100.20/32"), IPv4Network("203.0.113.0/28")), ((22, 22), (8000, 8010)), False
     )
-    assert (plan.external_name, plan.bulk_bytes) == ("www.example.net", 5_000_000)
+    assert (plan.dns.external_name, plan.bulk_bytes) == ("www.example.net", 5_000_000)
     assert plan.budgets == Budgets(
         clock_offset=timedelta(milliseconds=100),
         dns_answer=timedelta(milliseconds=500),
@@ -223,7 +223,12 @@ def test_plan_takes_values_from_file() -> None:
 
 @pytest.mark.parametrize(
     ("profile", "value", "cloud"),
-    [("aws-calico", None, "aws"), ("custom", None, ""), ("custom", "azure", "azure"), ("custom", "other", "")],
+    [
+        ("aws-calico", None, "aws"),
+        ("custom", None, "other"),
+        ("custom", "azure", "azure"),
+        ("custom", "other", "other"),
+    ],
 )
 def test_cloud_defaults_to_profile(profile: str, value: str | None, cloud: str) -> None:
     assert environment_with(profile=profile, underlay={"cloud": value}).plan().underlay.cloud == cloud
@@ -251,8 +256,8 @@ def test_plan_round_trip(tmp_path: Path) -> None:
     plan = replace(
         aws_calico("demo").plan,
         profile="custom",
-        underlay=UnderlayPlan("", 1400, (IPv4Network("203.0.113.0/28"),), ((22, 22), (8000, 8010))),
-        external_name="example.org",
+        underlay=UnderlayPlan("other", 1400, (IPv4Network("203.0.113.0/28"),), ((22, 22), (8000, 8010))),
+        dns=DnsPlan(external_name="example.org"),
         bulk_bytes=1_234_567,
         database=DatabasePlan(
             namespaces=tuple((name, "crdb") for name in ("us-east-1", "us-east-2", "us-west-1")),
@@ -319,23 +324,23 @@ def test_every_key_is_documented(section: str, key: str) -> None:
         **dict.fromkeys(("Resources", "Quantities"), "probes.resources"),
         "SshHost": "provider.hosts[]",
         "CloudOutageSettings": "outages.cloud",
-        "Region": "regions",
+        "RegionPlan": "regions",
         "RouteReflectors": "regions[].route_reflectors",
         "CniSettings": "cni",
-        "Underlay": "underlay",
+        "UnderlayPlan": "underlay",
         "Outside": "outside",
         "Ssh": "ssh",
-        "ScopeSettings": "scope",
-        "WaiverSettings": "waivers",
-        "DnsSettings": "dns",
+        "GateScope": "scope",
+        "Waiver": "waivers",
+        "DnsPlan": "dns",
         "AccessSettings": "database.access",
-        "CanarySettings": "database.canaries",
-        "Database": "database",
-        "PolicyIntent": "policy",
-        "RoleSettings": "policy.roles",
-        "PolicyFlow": "policy.allow[]",
-        "BudgetSettings": "budgets",
-        "Egress": "egress",
+        "Canary": "database.canaries",
+        "DatabasePlan": "database",
+        "PolicyPlan": "policy",
+        "PolicyRole": "policy.roles",
+        "AllowedFlow": "policy.allow[]",
+        "Budgets": "budgets",
+        "EgressTarget": "egress",
         "AddonSettings": "addons",
         "OutageSettings": "outages",
         "Probes": "probes",

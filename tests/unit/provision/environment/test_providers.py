@@ -1,6 +1,5 @@
 """`meshproof plan` and the provider validation that needs no cloud. tests/clouds/ covers the rest."""
 
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,6 +11,7 @@ from meshproof.provision.addons.stage import check_addons
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.infrastructure.aws import preflight
+from tests.topologies import vary
 
 SAMPLES = Path(__file__).resolve().parents[4] / "examples/environments"
 
@@ -78,7 +78,7 @@ def test_usage_errors(arguments, message, capsys):
 @pytest.mark.parametrize("domain", ["amazonaws.com", "amazonaws.com.cn", "api.aws"])
 def test_real_aws_requires_encapsulation(domain, monkeypatch):
     environment = load_environment(SAMPLES / "provision-aws.yaml", kubeconfigs=False)
-    plan = replace(environment.plan(), encapsulation=Encapsulation.NONE)
+    plan = vary(environment.plan(), encapsulation=Encapsulation.NONE)
     client = SimpleNamespace(meta=SimpleNamespace(endpoint_url=f"https://ec2.us-east-1.{domain}"))
     monkeypatch.setattr(preflight, "client", lambda *_: client)
     with pytest.raises(ProvisionError, match="VPC peering does not carry pod addresses"):

@@ -5,10 +5,11 @@ from dataclasses import replace
 import pytest
 
 from meshproof.model.fleet import Capability, OutageMode
-from meshproof.model.plan import Cni
+from meshproof.model.plan import Cni, RouteReflectors
 from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods, routing
 from meshproof.provision.outages.journaled import JournaledOutages
 from meshproof.provision.provider import allow_disruption
+from tests.topologies import vary
 
 EAST = "us-east-1"
 ORDER = OutageRequest(OutageMode.ROUTING, (EAST,))
@@ -52,7 +53,7 @@ def restart(fleet, connect):
         for module in (kubernetes, pods, routing):
             connect(module, api)
         regions = tuple(replace(each, **region) for each in fleet.plan.regions)
-        plan = replace(fleet.plan, cni=cni, regions=regions)
+        plan = vary(fleet.plan, cni=cni, regions=regions)
         capable = replace(fleet, plan=plan, capabilities=frozenset({Capability.DATABASE_PODS}))
         allowed = allow_disruption(capable, plan.name)
         outages = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).planners)
@@ -66,11 +67,11 @@ def restart(fleet, connect):
 @pytest.mark.parametrize("namespace", ["calico-system", "kube-system"])
 def test_restarts_only_reflectors(restart, namespace):
     api = FakeApi(CALICO, namespace)
-    assert restart(api, route_reflector_selector="route-reflector=true", route_reflector_nodes=()) == ["node-1"]
+    assert restart(api, route_reflectors=RouteReflectors("route-reflector=true")) == ["node-1"]
 
 
 def test_selects_reflectors_by_name(restart):
-    assert restart(FakeApi(CALICO, "calico-system"), route_reflector_nodes=("node-2",)) == ["node-2"]
+    assert restart(FakeApi(CALICO, "calico-system"), route_reflectors=RouteReflectors(nodes=("node-2",))) == ["node-2"]
 
 
 def test_restarts_all_clustermesh_apiservers(restart):

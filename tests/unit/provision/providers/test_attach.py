@@ -123,7 +123,7 @@ def _certificate(path: Path) -> Path:
 
 def attached(profile: str) -> Environment:
     """Return a lab profile's environment with the attach provider."""
-    return Environment.model_validate(lab_environment(profile).model_dump(by_alias=True, exclude={"provider"}))
+    return Environment.parse(lab_environment(profile).plan().dump())
 
 
 ATTACHED = attached("aws-calico")
@@ -173,8 +173,8 @@ def attach(tmp_path: Path) -> Iterator[Attach]:
             }
             path = tmp_path / "kubeconfig"
             path.write_text(yaml.safe_dump(kubeconfig))
-            base = template.model_dump(by_alias=True) | {"name": "prod", "kubeconfig": path}
-            environment = Environment.model_validate(base | settings)
+            base = template.dump() | {"name": "prod", "kubeconfig": path}
+            environment = Environment.parse(base | settings)
             return provider_for(environment).up(environment, folder=tmp_path, progress=NoProgress())
 
         yield up

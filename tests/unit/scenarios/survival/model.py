@@ -42,7 +42,7 @@ from meshproof.model.facts.operation import (
     OperationType,
 )
 from meshproof.model.fleet import DatabaseAccess, Fleet, OutageMode
-from meshproof.model.plan import Budgets
+from meshproof.model.plan import Budgets, OutageSettings
 from meshproof.probes.database.cockroachdb import CockroachDB
 from meshproof.probes.database.interface import DatabaseError, EngineTimings, OperationResponse, SessionError
 from meshproof.probes.database.members import MemberCache
@@ -55,7 +55,7 @@ from tests.unit.scenarios.survival.virtual_time import Condition, Event, Thread,
 PLAN = replace(
     aws_calico("model", engine=COCKROACHDB).plan,
     budgets=Budgets(rto=timedelta(seconds=15), rejoin=timedelta(seconds=20)),
-    outage_hold=timedelta(seconds=8),
+    outages=OutageSettings(hold=timedelta(seconds=8)),
 )
 """Short times, for tests that do not depend on the defaults."""
 

@@ -13,7 +13,7 @@ from meshproof.analysis.survival.recovery import check_durability
 from meshproof.model.facts import Milestone
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.fleet import OutageMode
-from meshproof.model.plan import Budgets, Canary
+from meshproof.model.plan import Budgets, Canary, OutageSettings
 from meshproof.model.verdict import Outcome
 from meshproof.scenarios.survival.experiments import Experiment, TargetRegions, plan_experiments
 from meshproof.scenarios.survival.runner import PreconditionError, QuorumLossError
@@ -39,13 +39,13 @@ ISOLATION, POWER = plan_experiments(PLAN, OutageMode, all_outages=False)
 PODS_EAST, PODS_WEST = (Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in (EAST, WEST))
 POD_EACH = Experiment("pod-each", OutageMode.POD_EACH, TargetRegions.ALL)
 TWO = Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS)
-DEFAULTS = replace(PLAN, budgets=Budgets(), outage_hold=None)
+DEFAULTS = replace(PLAN, budgets=Budgets(), outages=OutageSettings(hold=None))
 FACTS = Model(Clock(), PLAN).read_placement()
 ZONE_GOAL = {"shop.orders": (1, 2, 3)}
 
 
 def with_canary(query="SELECT id FROM orders LIMIT 1"):
-    return replace(PLAN, database=replace(PLAN.database, canaries=(Canary("orders", "shop", query),)))
+    return replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", query, "orders"),)))
 
 
 def duration(outage):
@@ -54,7 +54,11 @@ def duration(outage):
 
 @pytest.mark.parametrize(("rto", "rate"), [(10, {"rate": WorkloadRate()}), (15, {}), (20, {}), (30, {})])
 def test_healthy_model_passes(tmp_path, rto, rate):
-    plan = replace(PLAN, budgets=Budgets(rto=timedelta(seconds=rto)), outage_hold=None if rto == 30 else timedelta(0))
+    plan = replace(
+        PLAN,
+        budgets=Budgets(rto=timedelta(seconds=rto)),
+        outages=OutageSettings(hold=None if rto == 30 else timedelta(0)),
+    )
     outages = record(tmp_path, (PODS_EAST, ISOLATION, POWER, TWO), plan=plan, accepted=["all"], **rate)
     judges = (
         test_failover_after_pod_loss,
@@ -304,7 +308,7 @@ def with_refusal(outage, at):
     ],
 )
 def test_one_refusal_hides_no_violation(tmp_path, experiment, defect, judge):
-    plan = replace(with_canary(), outage_hold=timedelta(seconds=24))
+    plan = replace(with_canary(), outages=OutageSettings(hold=timedelta(seconds=24)))
     (outage,) = record(tmp_path, [experiment], defect, plan=plan, accepted=["all"])
     injected, healing = outage.at(Milestone.INJECTING), outage.at(Milestone.HEALING)
     for at in (injected - 1, (injected + healing) / 2, healing - 5, healing + 1):

@@ -13,6 +13,7 @@ from meshproof.analysis.survival.recovery import check_durability
 from meshproof.model.facts import COCKROACHDB, Database, Milestone, Outage, ReadinessSample
 from meshproof.model.facts.operation import READS, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import OutageSettings
 from meshproof.model.verdict import Outcome
 from meshproof.provision.outages import OutageError
 from meshproof.scenarios.survival.experiments import Experiment, TargetRegions
@@ -189,7 +190,11 @@ def test_drops_workload_data(tmp_path):
 
 @pytest.mark.parametrize("experiment", [TWO, ISOLATION])
 def test_dead_mans_switch_outlasts_the_longest_outage(tmp_path, experiment):
-    plan = replace(PLAN, outage_hold=timedelta(minutes=3), budgets=replace(PLAN.budgets, rejoin=timedelta(minutes=3)))
+    plan = replace(
+        PLAN,
+        outages=OutageSettings(hold=timedelta(minutes=3)),
+        budgets=replace(PLAN.budgets, rejoin=timedelta(minutes=3)),
+    )
     with modelled(tmp_path, plan=plan, accepted=["all"]) as context:
         context.outages.broken = OutageError("only the request matters")
         with pytest.raises(OutageError):

@@ -10,10 +10,11 @@ from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import test_database_pods_reach_each_other_on_the_sql_port
 from meshproof.suites.policy.test_rules import test_every_selector_matches_something
+from tests.topologies import vary
 from tests.unit.analysis.policy.judges import policy_world as world
 
 TESTS = world.PARTICIPANTS[world.role(world.EAST)].namespace
-PLAN = replace(world.PLAN, cni=Cni.NATIVE, policy=replace(world.PLAN.policy, namespace=TESTS))
+PLAN = vary(world.PLAN, cni=Cni.NATIVE, policy=replace(world.PLAN.policy, namespace=TESTS))
 
 
 def facts(copied_to=TESTS, app="cockroachdb"):

@@ -2,7 +2,7 @@
 
 import json
 from dataclasses import replace
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 
 import pytest
 
@@ -10,7 +10,7 @@ from meshproof.analysis.policy.judges.intent import is_intended
 from meshproof.analysis.policy.judges.observed import ObservedFlow
 from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
-from meshproof.model.plan import CLIENT, AllowedFlow, Cni, ExternalFlow
+from meshproof.model.plan import CLIENT, AllowedFlow, Cni
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
 from meshproof.suites.policy.test_allowed import (
@@ -29,6 +29,7 @@ from meshproof.suites.policy.test_propagation import (
     test_pods_without_a_role_connect,
     test_policy_applies_to_changed_pods,
 )
+from tests.topologies import vary
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,
@@ -311,13 +312,13 @@ def test_local_node_is_always_allowed():
 
 
 def test_no_declared_clients_is_not_applicable():
-    intent = replace(PLAN.policy, allow=tuple(flow for flow in PLAN.policy.allow if flow.source != CLIENT))
+    intent = replace(PLAN.policy, all_flows=tuple(flow for flow in PLAN.policy.allow if flow.source != CLIENT))
     verdict = run_judge(test_declared_clients_reach_sql, enforcement(), replace(PLAN, policy=intent))
     assert verdict.outcome is Outcome.NOT_APPLICABLE
 
 
 def test_additional_declared_port_is_required():
-    intent = replace(PLAN.policy, allow=(*PLAN.policy.allow, AllowedFlow("database", "database", (OTHER_PORT,))))
+    intent = replace(PLAN.policy, all_flows=(*PLAN.policy.allow, AllowedFlow("database", "database", (OTHER_PORT,))))
     assert (
         run_judge(
             test_database_pods_reach_each_other_on_the_sql_port, enforcement(), replace(PLAN, policy=intent)
@@ -397,7 +398,7 @@ def namespaced(kind, *namespaces):
     return replace(policies(), objects=tuple(objects))
 
 
-NAMESPACED = {"NetworkPolicy": PLAN, "CiliumNetworkPolicy": replace(PLAN, cni=Cni.CILIUM_CLUSTERMESH)}
+NAMESPACED = {"NetworkPolicy": PLAN, "CiliumNetworkPolicy": vary(PLAN, cni=Cni.CILIUM_CLUSTERMESH)}
 
 
 def unrestricted_test_pods():
@@ -481,7 +482,7 @@ def test_dry_run_does_not_cover_namesake_in_another_api_group():
 
 @pytest.mark.parametrize(("port", "intended"), [(443, None), (444, False)])
 def test_egress_to_a_declared_cidr_is_permitted(port, intended):
-    intent = replace(PLAN.policy, external=(ExternalFlow((IPv4Network("203.0.113.0/24"),), (443,)),))
+    intent = replace(PLAN.policy, all_flows=(*PLAN.policy.allow, AllowedFlow("database", "203.0.113.0/24", (443,))))
     host = Participant("", PeerKind.OUTSIDE, "telemetry", IPv4Address("203.0.113.9"))
     flow = ObservedFlow(PARTICIPANTS[member(EAST)], host, FlowTrial(0, 1, "TCP", port, ProbeOutcome.OPEN))
     assert is_intended(intent, flow) is intended

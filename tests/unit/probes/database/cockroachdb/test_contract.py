@@ -99,7 +99,7 @@ def test_everything_that_an_outage_needs(database, plan):
             response = session.run(op_type, key, value, within=TIMEOUT)
             assert (response.result, response.values[:2]) == (result, output), op_type
 
-    reads = Canary("reads", database.database, "SELECT entry FROM ledger WHERE name LIKE 'l%'")
+    reads = Canary(database.database, "SELECT entry FROM ledger WHERE name LIKE 'l%'", "reads")
     writes = replace(reads, query="WITH w AS (INSERT INTO counter VALUES ('x', 1) RETURNING value) SELECT * FROM w")
     for canary, result, code in ((reads, OK, ""), (writes, FAILED, "25006")):
         with closing(database.connect_canary(REGIONS[0], canary, within=TIMEOUT)) as session:

@@ -17,7 +17,7 @@ from meshproof.probes.observers.cilium.kvstore import read_command, verify_kvsto
 from meshproof.probes.observers.cilium.kvstoremesh import observe_kvstore_clients
 from meshproof.probes.observers.cilium.settings import read_files, read_settings
 from meshproof.probes.observers.tls.handshakes import self_signed_credential
-from tests.topologies import aws_calico
+from tests.topologies import aws_calico, vary
 from tests.unit.probes.observers.cilium.test_observers import (
     EAST,
     NO_PROBES,
@@ -31,7 +31,7 @@ from tests.unit.probes.observers.cilium.test_observers import (
 )
 
 BASE = aws_calico("unit", regions=2).plan
-PLAN = replace(
+PLAN = vary(
     BASE,
     cni=Cni.CILIUM_CLUSTERMESH,
     encapsulation=Encapsulation.VXLAN,

@@ -56,12 +56,12 @@ from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.scenarios.control_plane_outage import in_ipcache
 from meshproof.scenarios.global_service import GlobalServiceScenario
-from tests.topologies import aws_calico
+from tests.topologies import aws_calico, vary
 
 NO_PROBES = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CONFIG = "/api/v1/namespaces/kube-system/configmaps/cilium-config"
 EAST, WEST = "us-east-1", "us-east-2"
-PLAN = replace(aws_calico("unit", regions=2).plan, cni=Cni.CILIUM_CLUSTERMESH, encapsulation=Encapsulation.VXLAN)
+PLAN = vary(aws_calico("unit", regions=2).plan, cni=Cni.CILIUM_CLUSTERMESH, encapsulation=Encapsulation.VXLAN)
 NODES = json.dumps(
     [
         {"name": f"mesh-east/{node}", "primary-address": {"ipv4": {"ip": address, "alloc-range": cidr}}}

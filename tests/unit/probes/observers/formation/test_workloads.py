@@ -3,7 +3,6 @@
 import pytest
 
 from meshproof.kube.errors import ApiError
-from meshproof.kube.quantity import pod_requests
 from meshproof.model.facts import (
     BindingSubject,
     DatabasePod,
@@ -14,6 +13,7 @@ from meshproof.model.facts import (
     VolumeClaim,
 )
 from meshproof.model.plan import DatabasePlan
+from meshproof.model.quantity import pod_requests
 from meshproof.probes.observers.formation.capacity import read_node_capacities
 from meshproof.probes.observers.formation.workloads import (
     observe_database_workloads,

@@ -14,12 +14,12 @@ from meshproof.probes.observers.policy.pods import UNDECLARED_PORT, ports_to_pro
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 POLICY = PolicyPlan(
-    roles=(
-        PolicyRole("database", "app", "db"),
-        PolicyRole("client", "app", "client"),
-        PolicyRole("store", "app", "store"),
+    all_roles=(
+        PolicyRole("database", "app=db"),
+        PolicyRole("client", "app=client"),
+        PolicyRole("store", "app=store"),
     ),
-    allow=(
+    all_flows=(
         AllowedFlow("database", "database", (26257, 8080)),
         AllowedFlow("client", "database", (26257,)),
         AllowedFlow("database", "store", (2379,), same_region=True),
@@ -199,7 +199,7 @@ def test_probes_from_remote_node_of_the_same_name(matrix):
 
 
 def test_undeclared_port_avoids_the_intent():
-    policy = replace(POLICY, allow=(AllowedFlow("client", "database", (5432, 5433)),))
+    policy = replace(POLICY, all_flows=(AllowedFlow("client", "database", (5432, 5433)),))
     assert undeclared_port(policy) == 5434
     assert 5434 in ports_to_probe(policy)
 
@@ -207,8 +207,8 @@ def test_undeclared_port_avoids_the_intent():
 def test_denial_needs_an_allowed_flow_to_the_target(matrix):
     """Without `probes.workload_access`, a policy in the database's namespace leaves only clients to send."""
     rest = [each for each in matrix.endpoints if (each.participant.kind, each.participant.role) != DATABASE_TEST_POD]
-    local = replace(POLICY, allow=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
-    for policy, has_control in ((local, True), (replace(POLICY, allow=POLICY.allow[:1]), False)):
+    local = replace(POLICY, all_flows=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
+    for policy, has_control in ((local, True), (replace(POLICY, all_flows=POLICY.allow[:1]), False)):
         sparse = FlowMatrix(policy, services_routed=True, endpoints=tuple(rest))
         (source,), (target,) = sparse.no_role("east"), sparse.select(PeerKind.MEMBER, "database", "west")
         controls = sparse.controls(source, target)
@@ -219,7 +219,7 @@ def test_denial_needs_an_allowed_flow_to_the_target(matrix):
 def test_controls_of_a_client_with_an_egress_policy_are_declared_flows(real, fields):
     client = make_endpoint("east", PeerKind.ROLE, "client", name="web-0")
     client = replace(client, pod=replace(client.pod, **fields), unrestricted=False)
-    local = replace(POLICY, allow=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
+    local = replace(POLICY, all_flows=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
     matrix = FlowMatrix(local, services_routed=True, endpoints=(client, *real.endpoints))
     target = matrix.select(PeerKind.MEMBER, "database", "west")[0]
     outbound, inbound = matrix.controls(0, target)

@@ -14,8 +14,8 @@ from meshproof.probes.runtime.probe_pods import ProbePod
 
 SQL, OTHER = 26257, 5432
 POLICY = PolicyPlan(
-    roles=(PolicyRole("database", "app", "db"), PolicyRole("client", "app", "client")),
-    allow=(
+    all_roles=(PolicyRole("database", "app=db"), PolicyRole("client", "app=client")),
+    all_flows=(
         AllowedFlow("database", "database", (SQL,)),
         AllowedFlow("client", "database", (SQL,), same_region=True),
     ),

@@ -28,13 +28,14 @@ from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
+from tests.topologies import vary
 
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CRD = "/apis/crd.projectcalico.org/v1"
 NETWORKING = "/apis/networking.k8s.io/v1"
 POLICY = PolicyPlan(
-    roles=(PolicyRole("database", "app", "cockroachdb"), PolicyRole("client", "app", "cockroachdb-client")),
-    allow=(AllowedFlow("database", "database", (26257,)), AllowedFlow("client", "database", (26257,))),
+    all_roles=(PolicyRole("database", "app=cockroachdb"), PolicyRole("client", "app=cockroachdb-client")),
+    all_flows=(AllowedFlow("database", "database", (26257,)), AllowedFlow("client", "database", (26257,))),
 )
 
 
@@ -237,7 +238,7 @@ def loopback_mesh(make_mesh, make_cluster):
     plan = mesh.fleet.plan
     mesh.fleet = replace(
         mesh.fleet,
-        plan=replace(
+        plan=vary(
             plan,
             policy=POLICY,
             egress=None,
@@ -361,7 +362,7 @@ def test_ignores_ipv6_of_host_network_pods(make_cluster, on_host, has_ipv6):
     dual["spec"]["hostNetwork"] = on_host
     dual["status"]["podIPs"] = [{"ip": "192.168.0.70"}, {"ip": "fd00::70"}]
     cluster = make_cluster("us-east-1", {"/api/v1/pods": [dual], "/api/v1/services": []})
-    assert _in_cluster(PolicyPlan((), ()), ProbeSet("run", "meshproof", "", ()), cluster)[1] is has_ipv6
+    assert _in_cluster(PolicyPlan(), ProbeSet("run", "meshproof", "", ()), cluster)[1] is has_ipv6
 
 
 def test_no_intent_creates_no_pods(loopback_mesh):

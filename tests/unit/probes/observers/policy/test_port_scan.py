@@ -16,7 +16,7 @@ from meshproof.probes.runtime.agent_client import AgentRun
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 SQL = 26257
-POLICY = PolicyPlan((PolicyRole("database", "app", "db"),), (AllowedFlow("database", "database", (SQL,)),))
+POLICY = PolicyPlan((PolicyRole("database", "app=db"),), (AllowedFlow("database", "database", (SQL,)),))
 
 
 def database_pod(region, address):

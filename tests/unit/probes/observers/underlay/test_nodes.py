@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
-from meshproof.kube.quantity import parse_quantity
 from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
@@ -21,6 +20,7 @@ from meshproof.model.facts import (
     ProbeOutcome,
 )
 from meshproof.model.fleet import VantageKind, VantagePoint
+from meshproof.model.quantity import parse_quantity
 from meshproof.probes.observers.inventory import read_node, read_pod
 from meshproof.probes.observers.underlay.nodes import (
     public_nodes,

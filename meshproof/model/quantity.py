@@ -11,7 +11,9 @@ from typing import Any
 
 def parse_quantity(text: object) -> Fraction:
     """Return the exact value of a quantity in base units. Raises ValueError if it is invalid."""
-    from kubernetes import utils  # slow to import, and replays do not need it
+    if type(text) in (int, float):
+        return Fraction(str(text))
+    from kubernetes import utils  # slow to import
 
     try:
         return Fraction(utils.parse_quantity(str(text)))
