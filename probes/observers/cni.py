@@ -32,7 +32,7 @@ from meshproof.probes.observers.cilium.forwarding import observe_forwarding as c
 from meshproof.probes.observers.cilium.services import GLOBAL
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.routing.kernel import observe_kernels
+from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -75,7 +75,7 @@ def observe_routing(mesh: Mesh, probe_set: ProbeSet) -> Routing:
 def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     """Read each node's routes, or Cilium's maps."""
     # The Amazon VPC CNI adds a table with a default route for each ENI, which would mask the main table's.
-    main_table = partial(observe_kernels, table=native.MAIN_TABLE)
+    main_table = partial(observe_kernels, table=MAIN_TABLE)
     return _by_cni(mesh, calico_forwarding, cilium_forwarding, main_table)(mesh, probe_set)
 
 
