@@ -1,8 +1,7 @@
-"""Run concurrent requests over one exec stream. probes/agent/multiplexer.py is the other end and defines the frames."""
+"""Run concurrent requests over one exec stream. probes/agent/multiplexer.py is the other end."""
 
 from __future__ import annotations
 
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -15,11 +14,10 @@ from urllib3.util import wait_for_read
 
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
 from meshproof.kube.exec import OUTPUT_LIMIT, ExecResult, ExecStream, StdoutHandler, deadline_in
+from meshproof.kube.frames import DATA, END, frame, pop_frames
 
 IDLE_TIMEOUT = timedelta(seconds=45)
 """For reusing a stream: load balancers drop idle connections, the earliest after a minute."""
-
-_FRAME = re.compile(rb"\x1e(DATA|EXIT) (\d+) (\d+)\n")
 
 
 @dataclass
@@ -102,7 +100,7 @@ class MultiplexedStream:
 
     def _write(self, request: int, data: bytes, deadline: float) -> None:
         try:
-            self._open_stream().write(b"\x1eDATA %d %d\n%b" % (request, len(data), data), deadline)
+            self._open_stream().write(frame(DATA, request, data), deadline)
         except DeadlineExceeded:
             self._failure = ExecFailed("another request was sent only in part")
             raise
@@ -156,16 +154,12 @@ class MultiplexedStream:
             self._distribute(stream.stdout)
 
     def _distribute(self, received: bytearray) -> None:
-        while frame := _FRAME.search(received):
-            response, number, end = self._responses.get(int(frame[2]), _Response()), int(frame[3]), frame.end()
-            if frame[1] == b"EXIT":
-                response.exit_code = number
-            elif len(received) < end + number:
-                return
+        for kind, request, payload in pop_frames(received):
+            response = self._responses.get(request, _Response())
+            if kind == END:
+                response.exit_code = int(payload)
             else:
-                response.stdout += received[end : end + number]
-                end += number
-            del received[:end]
+                response.stdout += payload
             self._responded = True
             if self._usable_until:
                 self._usable_until = deadline_in(IDLE_TIMEOUT)

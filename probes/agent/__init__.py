@@ -1,8 +1,8 @@
 r"""The probe agent: a program that is sent to a pod over exec, runs network probes there and reports them as JSON.
 
 It needs Python 3.8 or later on Linux, uses only the standard library and writes no files. CAP_NET_RAW is needed for
-captures, raw packets, and ICMP outside `ping_group_range`. runtime/agent_bundle.py concatenates the modules, so
-they import each other only at the top, as `from MODULE import NAME`, and no two define the same name.
+captures, raw packets, and ICMP outside `ping_group_range`. runtime/agent_bundle.py sends the modules, which
+import each other as `from MODULE import NAME`, and use `typing` only in annotations.
 
 Request, on stdin after a line with its length (exec before v5 cannot close stdin):
 

@@ -1,7 +1,7 @@
-r"""Serve concurrent requests over one exec stream, each in a forked child. `meshproof.kube.multiplex` is the other end.
+"""Serve concurrent requests over one exec stream, each in a forked child. `meshproof.kube.multiplex` is the other end.
 
-Frames in both directions are `\x1eDATA <request id> <length>\n` and that many bytes of a child's stdin or stdout. A
-frame with a higher id than all before starts a child; `\x1eEXIT <request id> <exit code>\n` reports its end.
+DATA frames (`meshproof.kube.frames`) carry a child's stdin and stdout. One with a higher channel than all before starts
+a child, and END reports its exit code.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ import socket
 import sys
 from typing import Any
 
+from meshproof.kube.frames import DATA, END, frame, pop_frames
 from meshproof.probes.agent.run import main
 
-MULTIPLEXER_IDLE_MS = 900_000
-MULTIPLEXER_READ = 1 << 16
+IDLE_MS = 900_000
+CHUNK = 1 << 16
 
 
 class Multiplexer:
@@ -38,7 +39,7 @@ class Multiplexer:
             poll.register(0, select.POLLIN)
             for fd, data in self.unsent.items():
                 poll.register(fd, (select.POLLOUT if data else 0) | (select.POLLIN if fd != 1 else 0))
-            events = poll.poll(MULTIPLEXER_IDLE_MS)
+            events = poll.poll(IDLE_MS)
             if not events:
                 return
             for fd, mask in events:
@@ -61,33 +62,28 @@ class Multiplexer:
 
     def read_runner(self) -> bool:
         """Queue complete frames for their children. Return False at the end of stdin."""
-        data = os.read(0, MULTIPLEXER_READ)
+        data = os.read(0, CHUNK)
         self.received += data
-        while b"\n" in self.received:
-            start = self.received.index(b"\n") + 1
-            request, size = map(int, self.received[:start].split()[1:])
-            if len(self.received) < start + size:
-                break
+        for _, request, payload in pop_frames(self.received):
             if request > self.last_id:
                 self.fork(request)
             if request in self.descriptors:
-                self.unsent[self.descriptors[request]] += self.received[start : start + size]
-            del self.received[: start + size]
+                self.unsent[self.descriptors[request]] += payload
         return bool(data)
 
     def read_child(self, fd: int) -> None:
         """Queue a child's output, or its exit code."""
         request, pid = self.children[fd]
         try:
-            data = os.read(fd, MULTIPLEXER_READ)
+            data = os.read(fd, CHUNK)
         except ConnectionResetError:  # it exited with unread input
             data = b""
         if data:
-            self.unsent[1] += b"\x1eDATA %d %d\n" % (request, len(data)) + data
+            self.unsent[1] += frame(DATA, request, data)
             return
         status = os.waitpid(pid, 0)[1]
         code = os.WEXITSTATUS(status) if os.WIFEXITED(status) else 128 + os.WTERMSIG(status)
-        self.unsent[1] += b"\x1eEXIT %d %d\n" % (request, code)
+        self.unsent[1] += frame(END, request, b"%d" % code)
         del self.children[fd], self.descriptors[request], self.unsent[fd]
         os.close(fd)
 

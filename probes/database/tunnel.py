@@ -1,7 +1,7 @@
 """Forward loopback ports through a probe pod, so that database connections originate in its region.
 
-All connections of a region share one exec stream to `relay.py`. The relay exits when its stdin closes, so nothing is
-left in the pod if the runner dies.
+All connections of a region share one exec stream to the agent's relay. It exits when its stdin closes, so nothing
+is left in the pod if the runner dies.
 """
 
 from __future__ import annotations
@@ -10,17 +10,15 @@ import selectors
 import socket
 import threading
 from collections import defaultdict
-from collections.abc import Iterator
 from datetime import timedelta
-from functools import cache
 from itertools import cycle
-from pathlib import Path
 
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.exec import ExecStream, deadline_in
+from meshproof.kube.frames import DATA, END, OPEN, frame, pop_frames
 from meshproof.probes.database.concurrency import map_concurrently
-from meshproof.probes.database.relay import DATA, END, FRAME, OPEN
+from meshproof.probes.runtime.agent_bundle import COMMAND, RELAY, agent_program
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -34,9 +32,6 @@ IDLE_TIMEOUT = timedelta(minutes=5)
 
 PING_INTERVAL = timedelta(seconds=20)
 """Load balancers drop idle connections, some after 60 s."""
-
-BOOT = "import os\nb=b''\nwhile len(b)<{size}:b+=os.read(0,{size}-len(b))or os._exit(1)\nexec(b)"
-"""Reads exactly the relay's source from stdin, unbuffered, because frames follow it."""
 
 TunnelTarget = tuple[str, int]
 """(host, port); the host is resolved in the region."""
@@ -213,11 +208,11 @@ class _Tunnel(threading.Thread):
             result = stream.wait(deadline_in(TIMEOUT))
             last_line = result.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
             self._reset(last_line or f"the relay ended with exit code {result.exit_code}")
-        for connection_id, kind, data in _pop_frames(stream.stdout):
+        for kind, connection_id, data in pop_frames(stream.stdout):
             if connection_id in self._clients:
                 self._to_client(connection_id, kind, data)
 
-    def _to_client(self, connection_id: int, kind: int, data: bytes) -> None:
+    def _to_client(self, connection_id: int, kind: bytes, data: bytes) -> None:
         target, client = self._clients[connection_id]
         self.errors[target] = data.decode("utf-8", "replace") if kind == END else ""
         if kind == DATA:
@@ -228,9 +223,9 @@ class _Tunnel(threading.Thread):
                 self._send_frame(connection_id, END, b"")
         self._drop(connection_id)
 
-    def _send_frame(self, connection_id: int, kind: int, data: bytes) -> None:
+    def _send_frame(self, connection_id: int, kind: bytes, data: bytes) -> None:
         assert self._stream is not None
-        self._stream.write(FRAME.pack(connection_id, kind, len(data)) + data, deadline_in(TIMEOUT))
+        self._stream.write(frame(kind, connection_id, data), deadline_in(TIMEOUT))
 
     def _drop(self, connection_id: int) -> None:
         _, client = self._clients.pop(connection_id)
@@ -240,11 +235,10 @@ class _Tunnel(threading.Thread):
     def _start_relay(self) -> None:
         if self._pods is None:
             raise ProbeError(self._absence)
-        pod, program = next(self._pods), _relay_source()
+        pod = next(self._pods)
         options = [f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
-        command = ["python3", "-ISc", BOOT.format(size=len(program)), *options]
-        stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, command)
-        stream.write(program, deadline_in(TIMEOUT))
+        stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, [*COMMAND, *options])
+        stream.write(agent_program(RELAY), deadline_in(TIMEOUT))
         self._stream = stream
         self._selector.register(stream, selectors.EVENT_READ, stream)
 
@@ -258,19 +252,3 @@ class _Tunnel(threading.Thread):
             self._selector.unregister(self._stream)
             self._stream.close()
             self._stream = None
-
-
-def _pop_frames(buffer: bytearray) -> Iterator[tuple[int, int, bytes]]:
-    """Remove and yield the complete frames at the start of the buffer."""
-    while len(buffer) >= FRAME.size:
-        connection_id, kind, size = FRAME.unpack_from(buffer)
-        if len(buffer) < FRAME.size + size:
-            return
-        data = bytes(buffer[FRAME.size : FRAME.size + size])
-        del buffer[: FRAME.size + size]
-        yield connection_id, kind, data
-
-
-@cache
-def _relay_source() -> bytes:
-    return Path(__file__).with_name("relay.py").read_bytes()

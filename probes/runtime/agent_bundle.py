@@ -1,59 +1,81 @@
-"""Bundle the probe agent's modules into one source text that runs in a pod without installation."""
+"""Package the probe agent, so that a pod imports its modules from memory, without installation."""
 
 from __future__ import annotations
 
-import ast
+import marshal
+import re
+import zlib
 from functools import cache
-from graphlib import TopologicalSorter
-from itertools import chain
+from importlib.util import MAGIC_NUMBER
 from pathlib import Path
+from threading import Lock
 
-PACKAGE = "meshproof.probes.agent."
-FOLDER = Path(__file__).parents[1] / "agent"
+import meshproof
+
+AGENT, RELAY = "meshproof.probes.agent.multiplexer", "meshproof.probes.agent.relay"
+"""The entry points: modules with a function `run_from_stdin`."""
+
+BOOT = """import os,sys,marshal,zlib,importlib.util as util
+def read():
+ size=data=b''
+ while size[-1:]!=b'\\n':size+=os.read(0,1) or sys.exit(1)
+ while len(data)<int(size):data+=os.read(0,int(size)-len(data)) or sys.exit(1)
+ return data
+magic,code,source=read(),read(),read()
+entry,modules=marshal.loads(zlib.decompress(code if magic==util.MAGIC_NUMBER else source))
+class Importer:
+ def find_spec(name,*_):return util.spec_from_loader(name,Importer,is_package=True) if name in modules else None
+ def create_module(_):pass
+ def exec_module(module):
+  body=modules[module.__name__]
+  exec(compile(body,module.__name__,'exec') if type(body) is str else body,vars(module))
+sys.meta_path.insert(0,Importer)
+__import__(entry);sys.modules[entry].run_from_stdin()
+"""
+"""Runs an `agent_program` from stdin: its bytecode if the pod's Python matches the runner's, otherwise its source.
+
+It reads unbuffered, because requests follow the program.
+"""
+
+COMMAND = ["python3", "-I", "-S", "-c", BOOT]
+
+_MARSHAL_VERSION = 4
+"""What every supported Python can read."""
+
+_COMPILE_LOCK = Lock()
+"""Python 3.11.2 fails with "recursion depth mismatch" when two threads build an AST concurrently."""
+
+
+def agent_modules(entry: str = AGENT) -> dict[str, str]:
+    """Return the source of a module and of all that it imports with `from meshproof...`, by name. Packages are empty.
+
+    Imports from `typing` are blanked: that module is slow to import, and annotations are never evaluated.
+    """
+    modules, pending = {}, [entry]
+    while pending:
+        if (name := pending.pop()) not in modules:
+            parts = name.split(".")
+            text = Path(meshproof.__file__).parent.joinpath(*parts[1:]).with_suffix(".py").read_text("utf-8")
+            modules |= {".".join(parts[:length]): "" for length in range(1, len(parts))}
+            modules[name] = re.sub(r"(?m)^from typing import .*", "", text)
+            pending += re.findall(r"(?m)^ *from (meshproof\S+) import", text)
+    return modules
+
+
+def agent_program(entry: str = AGENT) -> bytes:
+    """Return the input of `BOOT`: magic number, compressed bytecode and compressed source, each length-prefixed."""
+    with _COMPILE_LOCK:
+        return _compile_program(entry)
 
 
 @cache
-def agent_source() -> str:
-    """Concatenate the modules in dependency order. Raises graphlib.CycleError on an import cycle."""
-    modules = {path.stem: AgentModule(path.read_text("utf-8")) for path in sorted(FOLDER.glob("*.py"))}
-    order = list(TopologicalSorter({name: module.dependencies for name, module in modules.items()}).static_order())
-    imports = dict.fromkeys(chain.from_iterable(modules[name].imports for name in order))
-    bodies = [f"# --- {name} ---\n\n{modules[name].body}\n" for name in order if modules[name].body]
-    return "\n\n".join(["\n".join(["from __future__ import annotations\n", *imports, ""]), *bodies])
+def _compile_program(entry: str) -> bytes:
+    source = agent_modules(entry)
+    code = {name: compile(text, name, "exec", dont_inherit=True) for name, text in source.items()}
+    forms = marshal.dumps((entry, code)), marshal.dumps((entry, source), _MARSHAL_VERSION)
+    return b"".join(map(framed, (MAGIC_NUMBER, *map(zlib.compress, forms))))
 
 
-class AgentModule:
-    """An agent module, split into imports and body.
-
-    Attributes:
-        needs: the agent modules that it imports.
-        imports: its standard-library imports, except `typing`: annotations are never evaluated.
-        body: the remaining source, without the module docstring.
-    """
-
-    def __init__(self, text: str) -> None:
-        self.dependencies: list[str] = []
-        self.imports: list[str] = []
-        # Imports precede the first two blank lines. Parsing only that part is ten times faster.
-        head, separator, rest = text.partition("\n\n\n")
-        omitted: set[int] = set()
-        for statement in ast.parse(head).body:
-            if self._consume_header(statement):
-                omitted.update(range(statement.lineno, (statement.end_lineno or statement.lineno) + 1))
-        kept = (line for number, line in enumerate(head.split("\n"), 1) if number not in omitted)
-        self.body = ("\n".join(kept) + separator + rest).strip("\n")
-
-    def _consume_header(self, statement: ast.stmt) -> bool:
-        """Record an import, and return whether the statement is omitted from the body."""
-        match statement:
-            case ast.Expr(value=ast.Constant(value=str())):
-                return statement.lineno == 1
-            case ast.ImportFrom(module="__future__" | "typing"):
-                return True
-            case ast.ImportFrom(module=str(module)) if module.startswith(PACKAGE):
-                self.dependencies.append(module.removeprefix(PACKAGE))
-                return True
-            case ast.Import() | ast.ImportFrom():
-                self.imports.append(ast.unparse(statement))
-                return True
-        return False
+def framed(data: bytes) -> bytes:
+    """Prefix data with its length, because exec v4 cannot signal EOF."""
+    return b"%d\n" % len(data) + data

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import json
-import marshal
 import time
-import zlib
 from dataclasses import dataclass
 from datetime import timedelta
-from functools import cache, partial
-from importlib.util import MAGIC_NUMBER
-from threading import Lock
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, runtime_checkable
 
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.kube.exec import ExecResult, StdoutHandler
 from meshproof.kube.retries import RequestPolicy
-from meshproof.probes.runtime.agent_bundle import agent_source
+from meshproof.probes.runtime.agent_bundle import COMMAND, agent_program, framed
 from meshproof.probes.runtime.errors import AgentCrashed
 
 if TYPE_CHECKING:
@@ -32,26 +28,9 @@ CLOCK_MARK = b"\x1eCLOCK\n"
 """The agent's request for the runner's time."""
 ROUND_MARK = b"\x1eROUND "
 """Prefix of a sample that the "watch" and "hold" operations stream."""
-BOOT = """import os,sys,marshal,zlib,importlib.util as f
-def r():
- n=d=b''
- while n[-1:]!=b'\\n':n+=os.read(0,1) or sys.exit(1)
- while len(d)<int(n):d+=os.read(0,int(n)-len(d)) or sys.exit(1)
- return d
-m,c,s=r(),r(),r();z=zlib.decompress;g={'__name__':'agent'}
-exec(marshal.loads(z(c)) if m==f.MAGIC_NUMBER else compile(z(s),'<agent>','exec'),g)
-g['run_from_stdin']()
-"""
-"""Loads the agent from stdin: the bytecode if the pod's Python matches the runner's, otherwise the source."""
-
-COMMAND = ["python3", "-I", "-S", "-c", BOOT]
-"""Serves one request."""
 
 MULTIPLEX_COMMAND = [*COMMAND, "multiplex"]
 """Serves concurrent requests until stdin closes, because an exec and an interpreter cost more than most requests."""
-
-_COMPILE_LOCK = Lock()
-"""Python 3.11.2 fails with "recursion depth mismatch" when two threads build an AST concurrently."""
 
 
 class CommandExecutor(Protocol):
@@ -104,20 +83,6 @@ class AgentRun:
     operations: tuple[dict[str, Any], ...]
     control_failure: str
     retries: int
-
-
-def agent_program() -> bytes:
-    """Return the input of `BOOT`: magic number, compressed bytecode and compressed source, each length-prefixed."""
-    with _COMPILE_LOCK:
-        return make_agent_program()
-
-
-@cache
-def make_agent_program() -> bytes:
-    """Compile the agent. Not thread-safe; use `agent_program`."""
-    source = agent_source().encode()
-    code = marshal.dumps(compile(source, "<agent>", "exec"))
-    return framed(MAGIC_NUMBER) + framed(zlib.compress(code)) + framed(zlib.compress(source))
 
 
 def run_agent(
@@ -196,11 +161,6 @@ def run_operation(
 def reply_with_time(output: bytes) -> bytes:
     """Return the Unix time as a line if the agent's output requests it, otherwise b""."""
     return b"%.6f\n" % time.time() if CLOCK_MARK in output else b""
-
-
-def framed(data: bytes) -> bytes:
-    """Prefix data with its length, because exec v4 cannot signal EOF."""
-    return b"%d\n" % len(data) + data
 
 
 def read_result(pod: str, completed: ExecResult) -> dict[str, Any]:

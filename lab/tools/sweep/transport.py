@@ -31,7 +31,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.lab.tools.sweep.failures import INJECTED, REPEAT, Failure, failures_of
 from meshproof.probes.runtime import vantage_point
-from meshproof.probes.runtime.agent_client import BOOT, agent_program
+from meshproof.probes.runtime.agent_bundle import BOOT, agent_program
 
 Position: TypeAlias = tuple[str, ...]
 

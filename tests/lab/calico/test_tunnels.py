@@ -13,8 +13,8 @@ from meshproof.probes.runtime.mesh import Mesh
 
 EAST, WEST = "us-east-1", "us-east-2"
 API = "kubernetes.default.svc.cluster.local"
-RELAYS = "import glob;print(sum(b'os._exit(1)' in open(p,'rb').read() for p in glob.glob('/proc/[0-9]*/cmdline')) - 1)"
-"""Counts a pod's relay processes, minus this command, which matches its own pattern."""
+RELAYS = "import glob;print(sum(open(p).read().endswith('\\x00300\\x00') for p in glob.glob('/proc/[0-9]*/cmdline')))"
+"""Counts a pod's relay processes, whose last argument is the idle timeout."""
 
 
 @pytest.fixture(scope="module")

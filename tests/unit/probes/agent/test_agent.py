@@ -10,14 +10,11 @@ import threading
 import time
 from contextlib import contextmanager
 from datetime import timedelta
-from inspect import getsource
 from pathlib import Path
 
 import pytest
 
-from meshproof.probes.database import relay
-from meshproof.probes.runtime.agent_bundle import agent_source
-from meshproof.probes.runtime.agent_client import BOOT
+from meshproof.probes.runtime.agent_bundle import AGENT, BOOT, RELAY, agent_modules
 
 LISTEN = "0A"  # as /proc/net/tcp writes the state
 
@@ -318,36 +315,29 @@ STANDARD_IN_3_8 = {
     "gc",
     "zlib",
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),
-    *("collections", "contextlib", "importlib", "json", "marshal", "queue", "signal", "socket"),
+    *("collections", "contextlib", "importlib", "json", "marshal", "queue", "re", "signal", "socket"),
     *("base64", "ssl", "threading"),  # for handshakes
     "ctypes",  # for setns
     *("bisect", "ipaddress"),  # for routing tables
     *("array", "binascii"),  # for captures
     *("hashlib", "hmac"),  # for logins with a password
 }
-SLOW_TO_IMPORT = {"ssl", "typing"}
 
 
-@pytest.mark.parametrize("source", [agent_source(), BOOT, getsource(relay)], ids=["agent", "boot", "relay"])
-def test_pod_code_needs_only_python_3_8_stdlib(source):
-    tree = ast.parse(source, feature_version=(3, 8))
+@pytest.mark.parametrize(
+    "sources", [*(agent_modules(each).values() for each in (AGENT, RELAY)), [BOOT]], ids=["agent", "relay", "boot"]
+)
+def test_pod_code_needs_only_python_3_8_stdlib(sources):
+    trees = [ast.parse(source, feature_version=(3, 8)) for source in sources]
     imported = set()
-    for node in ast.walk(tree):
+    for node in (node for tree in trees for node in ast.walk(tree)):
         if isinstance(node, ast.Import):
             imported |= {name.name.partition(".")[0] for name in node.names}
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0
             imported.add((node.module or "").partition(".")[0])
     assert {name for name in imported if name.startswith("_")} <= {"__future__"}
-    assert imported <= STANDARD_IN_3_8
-
-
-def test_startup_avoids_slow_imports():
-    load = "import sys; exec(compile(sys.stdin.read(), 'agent', 'exec'), {'__name__': 'agent'}); print(*sys.modules)"
-    argv = [sys.executable, "-I", "-S", "-c", load]
-    result = subprocess.run(argv, input=agent_source(), capture_output=True, text=True)
-    assert (result.returncode, result.stderr) == (0, "")
-    assert not SLOW_TO_IMPORT & set(result.stdout.split())
+    assert imported - {"meshproof"} <= STANDARD_IN_3_8
 
 
 # --- helpers ---

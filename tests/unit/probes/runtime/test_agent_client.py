@@ -15,13 +15,12 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
 from meshproof.kube.exec import ExecResult
 from meshproof.model.fleet import ClusterHandle
-from meshproof.probes.runtime.agent_bundle import agent_source
+from meshproof.probes.runtime.agent_bundle import _compile_program
 from meshproof.probes.runtime.agent_client import (
     COMMAND,
     agent_program,
     column,
     framed,
-    make_agent_program,
     read_result,
     run_agent,
 )
@@ -83,8 +82,7 @@ def frequent_thread_switches():
 
 def test_agent_program_is_thread_safe(frequent_thread_switches):
     for _ in range(5):
-        make_agent_program.cache_clear()
-        agent_source.cache_clear()
+        _compile_program.cache_clear()
         with ThreadPoolExecutor(4) as threads:
             programs = set(threads.map(lambda _: agent_program(), range(4)))
         assert len(programs) == 1
@@ -210,13 +208,13 @@ def test_decodes_columns():
 
 
 def test_falls_back_to_source_on_other_python(make_pod, monkeypatch):
-    make_agent_program.cache_clear()
-    monkeypatch.setattr("meshproof.probes.runtime.agent_client.MAGIC_NUMBER", b"\0\0\0\0")
-    monkeypatch.setattr("meshproof.probes.runtime.agent_client.marshal.dumps", lambda code: b"not byte code at all")
+    _compile_program.cache_clear()
+    monkeypatch.setattr("meshproof.probes.runtime.agent_bundle.MAGIC_NUMBER", b"\0\0\0\0")
+    monkeypatch.setattr("meshproof.probes.runtime.agent_bundle.compile", lambda *_, **__: "1/0", raising=False)
     try:
         assert make_pod().run({"op": "kernel"}).operations[0]["links"]
     finally:
-        make_agent_program.cache_clear()
+        _compile_program.cache_clear()
 
 
 def test_crash_includes_stderr(make_pod):

@@ -1,8 +1,7 @@
-"""Multiplex TCP connections over stdin and stdout in a probe pod: `relay.py CONNECT_TIMEOUT IDLE_TIMEOUT`.
+"""Relay TCP connections over stdin and stdout, for the tunnel to the database. Arguments: CONNECT_TIMEOUT IDLE_TIMEOUT.
 
-A frame is a connection ID, a kind, a length and a payload. OPEN carries "PORT HOST" and DATA carries stream bytes. END
-closes a connection and, from the relay, carries any error. The relay exits when stdin closes or stays idle. Timeouts
-are in seconds. Requires only the standard library of Python 3.8.
+Each connection is a channel of `meshproof.kube.frames`. OPEN carries "PORT HOST". END closes a connection and, from the
+relay, carries any error. The relay exits when stdin closes or stays idle. Timeouts are in seconds.
 """
 
 from __future__ import annotations
@@ -16,8 +15,8 @@ import sys
 import threading
 from contextlib import suppress
 
-FRAME = struct.Struct("!IBI")
-OPEN, DATA, END = 0, 1, 2
+from meshproof.kube.frames import DATA, END, OPEN, frame, pop_frames
+
 CHUNK = 1 << 16
 SEND_TIMEOUT = struct.pack("ll", 5, 0)
 """SO_SNDTIMEO as a struct timeval."""
@@ -25,12 +24,12 @@ SEND_TIMEOUT = struct.pack("ll", 5, 0)
 stdout_lock = threading.Lock()
 
 
-def write_frame(connection_id: int, kind: int, data: bytes) -> None:
+def write_frame(connection_id: int, kind: bytes, data: bytes) -> None:
     """Write one frame to stdout without interleaving."""
-    frame = FRAME.pack(connection_id, kind, len(data)) + data
+    unsent = frame(kind, connection_id, data)
     with stdout_lock:
-        while frame:
-            frame = frame[os.write(1, frame) :]
+        while unsent:
+            unsent = unsent[os.write(1, unsent) :]
 
 
 class RelayConnection(threading.Thread):
@@ -53,10 +52,8 @@ class RelayConnection(threading.Thread):
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, SEND_TIMEOUT)
                 threading.Thread(target=self.send_loop, args=(sock,), daemon=True).start()
-                data = sock.recv(CHUNK)
-                while data:
+                while data := sock.recv(CHUNK):
                     write_frame(self.connection_id, DATA, data)
-                    data = sock.recv(CHUNK)
         except OSError as error:
             reason = error.strerror or str(error)
         self.send_queue.put(None)
@@ -65,10 +62,7 @@ class RelayConnection(threading.Thread):
     def send_loop(self, sock: socket.socket) -> None:
         """Send queued data until the client closes or a send fails, then shut down the socket to unblock `run`."""
         with suppress(OSError):
-            while True:
-                data = self.send_queue.get()
-                if data is None:
-                    break
+            while (data := self.send_queue.get()) is not None:
                 sock.sendall(data)
         with suppress(OSError):
             sock.shutdown(socket.SHUT_RDWR)
@@ -83,28 +77,21 @@ class RelayConnection(threading.Thread):
         self.send_queue.put(None)
 
 
-def main() -> None:
+def run_from_stdin() -> None:
     """Dispatch frames from stdin until EOF."""
     timeout, idle = float(sys.argv[1]), int(sys.argv[2])
     connections: dict[int, RelayConnection] = {}
-    stdin = sys.stdin.buffer
-    while True:
-        signal.alarm(idle)  # SIGALRM terminates the process by default
-        header = stdin.read(FRAME.size)
-        if len(header) < FRAME.size:
-            return
-        connection_id, kind, size = FRAME.unpack(header)
-        data = stdin.read(size)
-        if kind == OPEN:
-            port, _, host = data.decode().partition(" ")
-            connections[connection_id] = RelayConnection(connection_id, host, int(port), timeout)
-            connections[connection_id].start()
-        elif connection_id in connections:
-            if kind == DATA:
+    received = bytearray()
+    signal.alarm(idle)  # SIGALRM terminates the process by default
+    while chunk := os.read(0, CHUNK):
+        signal.alarm(idle)
+        received += chunk
+        for kind, connection_id, data in pop_frames(received):
+            if kind == OPEN:
+                port, _, host = data.decode().partition(" ")
+                connections[connection_id] = RelayConnection(connection_id, host, int(port), timeout)
+                connections[connection_id].start()
+            elif kind == DATA and connection_id in connections:
                 connections[connection_id].send(data)
-            else:
+            elif connection_id in connections:
                 connections.pop(connection_id).end()
-
-
-if __name__ == "__main__":
-    main()

@@ -4,14 +4,11 @@ import socket
 import subprocess
 import sys
 import threading
-from pathlib import Path
 
 import pytest
 
-from meshproof.probes.database import relay as program
-from meshproof.probes.database.relay import DATA, END, FRAME, OPEN
-
-PROGRAM = Path(program.__file__)
+from meshproof.kube.frames import DATA, END, OPEN, frame, pop_frames
+from meshproof.probes.runtime.agent_bundle import COMMAND, RELAY, agent_program
 
 
 class Relay:
@@ -19,22 +16,26 @@ class Relay:
 
     def __init__(self, timeout, idle):
         self.process = subprocess.Popen(
-            [sys.executable, "-IS", str(PROGRAM), str(timeout), str(idle)],
+            [sys.executable, *COMMAND[1:], str(timeout), str(idle)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             bufsize=0,
         )
+        self.process.stdin.write(agent_program(RELAY))
+        self.received = bytearray()
 
     def open(self, connection_id, port):
         self.send(connection_id, OPEN, b"%d localhost" % port)
 
     def send(self, connection_id, kind, data=b""):
-        self.process.stdin.write(FRAME.pack(connection_id, kind, len(data)) + data)
+        self.process.stdin.write(frame(kind, connection_id, data))
 
     def receive(self):
-        connection_id, kind, size = FRAME.unpack(self.process.stdout.read(FRAME.size))
-        return connection_id, kind, self.process.stdout.read(size)
+        while not (parsed := next(pop_frames(self.received), None)):
+            self.received += self.process.stdout.read(1) or pytest.fail("the relay has exited")
+        kind, connection_id, data = parsed
+        return connection_id, kind, data
 
 
 @pytest.fixture
