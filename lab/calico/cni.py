@@ -6,12 +6,12 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from hashlib import sha1, sha256
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
 from meshproof.lab.calico.ipam import AllocationOwner, Ipam
 from meshproof.lab.kube.client import KubeObject
-from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.runtime import kernel
 
 ADDRESSES_ANNOTATION = "cni.projectcalico.org/ipAddrs"
 POD_DEVICE = "eth0"
@@ -62,9 +62,7 @@ class CalicoPodNetwork:
     async def detach(self, pod: KubeObject, netns: str) -> None:
         """Delete the pod's veth pair and release its IP."""
         owner = _owner(pod)
-        await asyncio.to_thread(
-            kernel.delete_if_present, "ip", self._nodes[owner.node], [f"link del {device_name(pod)}"]
-        )
+        await asyncio.to_thread(kernel.delete_link, self._nodes[owner.node], device_name(pod))
         self._ipam.release(owner.handle)
 
 
@@ -82,30 +80,15 @@ def device_name(pod: KubeObject) -> str:
 
 
 def create_veth(node_netns: str, pod_netns: str, device: str, address: IPv4Address, mtu: int) -> None:
-    """Create the veth pair and the pod's default route, through a link-local gateway served by proxy ARP.
-
-    Raises:
-        KernelError: an `ip` command failed.
-    """
-    pair = f"link add {device} address {_HOST_SIDE_MAC} mtu {mtu} type veth peer name {POD_DEVICE}"
-    kernel.ip(
-        node_netns,
-        [
-            f"{pair} mtu {mtu} netns {pod_netns}",
-            f"link set {device} up",
-            f"route add {address}/32 dev {device} scope link",
-        ],
-    )
-    with netns.inside(node_netns):
+    """Create the veth pair and the pod's default route, through a gateway served by proxy ARP. Raises KernelError."""
+    with kernel.netlink(node_netns) as node:
+        node.add_veth(device, POD_DEVICE, pod_netns, mtu)
+        node.set_up(device, IFLA_ADDRESS=_HOST_SIDE_MAC)
+        node.set_route(f"{address}/32", device)
         Path(f"/proc/sys/net/ipv4/conf/{device}/proxy_arp").write_text("1")
         # By default the kernel delays proxy ARP replies by up to 0.8 s.
         Path(f"/proc/sys/net/ipv4/neigh/{device}/proxy_delay").write_text("0")
-    kernel.ip(
-        pod_netns,
-        [
-            f"address add {address}/32 dev {POD_DEVICE}",
-            f"link set {POD_DEVICE} up",
-            f"route add {_GATEWAY} dev {POD_DEVICE} scope link",
-            f"route add default via {_GATEWAY} dev {POD_DEVICE}",
-        ],
-    )
+    with kernel.netlink(pod_netns) as pod:
+        pod.set_up(POD_DEVICE, IPv4Interface(address))
+        pod.set_route(f"{_GATEWAY}/32", POD_DEVICE)
+        pod.set_route("default", POD_DEVICE, _GATEWAY)

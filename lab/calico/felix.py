@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from meshproof.lab.calico.birdconfig import IPIP_DEVICE
 from meshproof.lab.calico.resources import CalicoCluster, CalicoNode
@@ -94,8 +94,8 @@ class Dataplane:
             KernelError: a command failed; the next call retries the remaining changes.
         """
         if (state.address, state.mtu) != self._device:
-            address = f"address replace {state.address}/32 dev {IPIP_DEVICE}"
-            kernel.ip(self._netns, [address, f"link set {IPIP_DEVICE} mtu {state.mtu} up"])
+            with kernel.netlink(self._netns) as net:
+                net.set_up(IPIP_DEVICE, IPv4Interface(state.address), mtu=state.mtu)
             self._device = state.address, state.mtu
         if state.rules != self._rules:
             kernel.load_rules(self._netns, TABLE, state.rules)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import chain
 
 from meshproof.lab.cilium.datapath import ENDPOINT_TABLE, VXLAN_OVERHEAD
@@ -82,14 +82,14 @@ class CiliumPodNetwork:
             raise PodCidrError(f"{node} has no pod CIDR: see status.ipam.operator-status of its CiliumNode")
         address = self._assign(pod, addressing.pod_cidr)
         await self._admit(pod, address)
-        link = Veth(device_name(pod), self._mtu(node))
-        await asyncio.to_thread(create_veth, self._nodes[node], netns, link, address, addressing.router)
+        device, mtu = device_name(pod), self._mtu(node)
+        await asyncio.to_thread(create_veth, self._nodes[node], netns, device, mtu, address, addressing.router)
         return address
 
     async def detach(self, pod: KubeObject, netns: str) -> None:
         """Delete the pod's veth pair, which removes its route, and release its IP."""
         node = pod["spec"]["nodeName"]
-        await asyncio.to_thread(kernel.delete_if_present, "ip", self._nodes[node], [f"link del {device_name(pod)}"])
+        await asyncio.to_thread(kernel.delete_link, self._nodes[node], device_name(pod))
         if (address := self._allocated.pop(pod["metadata"]["uid"], None)) is not None:
             self._freed.append(address)
 
@@ -117,36 +117,15 @@ def device_name(pod: KubeObject) -> str:
     return f"lxc{sha256(pod['metadata']['uid'].encode()).hexdigest()[:12]}"
 
 
-@dataclass(frozen=True)
-class Veth:
-    """The host-side name and the MTU of a pod's veth pair."""
-
-    device: str
-    mtu: int
-
-
-def create_veth(node_netns: str, pod_netns: str, link: Veth, address: IPv4Address, router: IPv4Address) -> None:
-    """Create the veth pair, the pod's routes through the router IP, and the entry in the node's endpoint table.
-
-    Raises:
-        KernelError: an `ip` command failed.
-    """
-    device = link.device
-    pair = f"link add {device} mtu {link.mtu} type veth peer name {POD_DEVICE}"
-    kernel.ip(
-        node_netns,
-        [
-            f"{pair} mtu {link.mtu} netns {pod_netns}",
-            f"link set {device} up",
-            f"route add {address}/32 dev {device} scope link table {ENDPOINT_TABLE}",
-        ],
-    )
-    kernel.ip(
-        pod_netns,
-        [
-            f"address add {address}/32 dev {POD_DEVICE}",
-            f"link set {POD_DEVICE} up",
-            f"route add {router} dev {POD_DEVICE} scope link",
-            f"route add default via {router} dev {POD_DEVICE} mtu {link.mtu - VXLAN_OVERHEAD}",
-        ],
-    )
+def create_veth(
+    node_netns: str, pod_netns: str, device: str, mtu: int, address: IPv4Address, router: IPv4Address
+) -> None:
+    """Create the veth pair, the pod's routes through the router IP, and its endpoint entry. Raises KernelError."""
+    with kernel.netlink(node_netns) as node:
+        node.add_veth(device, POD_DEVICE, pod_netns, mtu)
+        node.set_up(device)
+        node.set_route(f"{address}/32", device, table=ENDPOINT_TABLE)
+    with kernel.netlink(pod_netns) as pod:
+        pod.set_up(POD_DEVICE, IPv4Interface(address))
+        pod.set_route(f"{router}/32", POD_DEVICE)
+        pod.set_route("default", POD_DEVICE, router, metrics={"mtu": mtu - VXLAN_OVERHEAD})

@@ -7,12 +7,12 @@ Here two routing tables, consulted before the main table, replace those maps. A 
 
 from __future__ import annotations
 
-import json
-import subprocess
+import struct
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
-from typing import Any
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from socket import AF_INET, if_nametoindex
 
 from meshproof.lab.cilium.state import TunnelEntry
 from meshproof.lab.runtime import kernel
@@ -31,18 +31,18 @@ ENDPOINT_TABLE = 1001
 TUNNEL_TABLE = 1002
 """Simulates `cilium_tunnel_map`: remote pod CIDR to node IP."""
 
+MAIN_TABLE = 254
 FILTER_TABLE = "ip cilium"
 POOL_SETTING = "cluster-pool-ipv4-cidr"
 MTU_SETTING = "mtu"
 """The cilium-config key for the device MTU, which defaults to the underlay MTU."""
 
 _PREFERENCES = {ENDPOINT_TABLE: 21, TUNNEL_TABLE: 22}
-_TEAR_DOWN = (
-    f"link del {HOST_DEVICE}",
-    f"link del {TUNNEL_DEVICE}",
-    *(f"rule del preference {preference}" for preference in _PREFERENCES.values()),
-)
-"""Reverts `setup_commands`. Routes are deleted with their devices, and the pods' veth pairs remain."""
+_IFF_NOARP = 0x80
+_CLONED = 0x200
+"""Marks a learned path MTU, which pyroute2 lists among the routes."""
+_ENCAP_IP, _ENCAP_HEAD = 2, struct.pack("=HH", 12, 1) + CILIUM_VNI.to_bytes(8) + struct.pack("=HH", 8, 2)
+"""pyroute2 leaves `encap ip` as bytes: the netlink attributes LWTUNNEL_IP_ID and LWTUNNEL_IP_DST, then the address."""
 
 
 @dataclass(frozen=True)
@@ -86,7 +86,7 @@ class KernelDatapath:
         `router` is the node's CiliumInternalIP, and `settings` the data of cilium-config.
 
         Raises:
-            KernelError: a command failed; partial changes are rolled back.
+            KernelError: a request failed; partial changes are rolled back.
         """
         pools = tuple(map(IPv4Network, settings.get(POOL_SETTING, str(pod_cidr)).split()))
         local = DatapathConfig(self._address, pod_cidr, router, pools, int(settings.get(MTU_SETTING) or UNDERLAY_MTU))
@@ -94,10 +94,11 @@ class KernelDatapath:
             return
         self.tear_down()
         try:
-            kernel.ip(self._netns, setup_commands(local))
+            with kernel.netlink(self._netns) as net:
+                _add_devices(net, local)
             kernel.load_rules(self._netns, FILTER_TABLE, packet_filter(local))
         except kernel.KernelError:
-            kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
+            self._delete_devices()
             raise
         self._local, self._tunnels = local, frozenset()
 
@@ -105,24 +106,37 @@ class KernelDatapath:
         """Delete what remains of the devices and policy routing rules that `set_up` created."""
         if self._local is not None:
             self._local = None
-            kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
+            self._delete_devices()
+
+    def _delete_devices(self) -> None:
+        """Routes are deleted with their devices, and the pods' veth pairs remain."""
+        kernel.delete_link(self._netns, HOST_DEVICE)
+        kernel.delete_link(self._netns, TUNNEL_DEVICE)
+        for preference in _PREFERENCES.values():
+            with suppress(kernel.KernelError), kernel.netlink(self._netns) as net:
+                net.ip.rule("del", priority=preference, action="FR_ACT_TO_TBL", table=0)
 
     def sync(self, entries: Collection[TunnelEntry]) -> None:
         """Incrementally update the tunnel map, neighbor entries and main table routes to match `entries`.
 
         Raises:
-            KernelError: a command failed; the next call retries the remaining changes.
+            KernelError: a request failed; the next call retries the remaining changes.
         """
         if (local := self._local) is None:  # a reboot may call `tear_down` meanwhile
             return
         desired = frozenset(entries)
         removed, added = self._tunnels - desired, desired - self._tunnels
-        prefixes = {entry.prefix for entry in desired}
-        commands = [command for entry in removed if entry.prefix not in prefixes for command in remove_tunnel(entry)]
-        commands += [f"neigh del {node} dev {TUNNEL_DEVICE}" for node in _node_ips(removed) - _node_ips(desired)]
-        if commands:
-            kernel.delete_if_present("ip", self._netns, commands)
-        kernel.ip(self._netns, [command for entry in sorted(added) for command in add_tunnel(local, entry)])
+        for prefix in {entry.prefix for entry in removed} - {entry.prefix for entry in desired}:
+            for table in (TUNNEL_TABLE, MAIN_TABLE):
+                with suppress(kernel.KernelError), kernel.netlink(self._netns) as net:  # a fault may have deleted it
+                    net.ip.route("del", dst=str(prefix), table=table)
+        for node in {entry.endpoint for entry in removed} - {entry.endpoint for entry in desired}:
+            with suppress(kernel.KernelError), kernel.netlink(self._netns) as net:
+                net.ip.neigh("del", dst=str(node), ifindex=if_nametoindex(TUNNEL_DEVICE))
+        if added:
+            with kernel.netlink(self._netns) as net:
+                for entry in sorted(added):
+                    _add_tunnel(net, local, entry)
         self._tunnels = desired
 
     @property
@@ -135,41 +149,30 @@ class KernelDatapath:
         return tunnel_map(self._netns)
 
 
-def setup_commands(local: DatapathConfig) -> tuple[str, ...]:
-    """Return the `ip` commands that create a node's devices, local routes and policy routing rules."""
-    return (
-        f"link add {HOST_DEVICE} mtu {local.mtu} arp off type veth peer name {NET_DEVICE} mtu {local.mtu}",
-        f"link set {NET_DEVICE} arp off up",
-        f"link set {HOST_DEVICE} up",
-        f"address add {local.router}/32 dev {HOST_DEVICE}",
-        f"link add {TUNNEL_DEVICE} address {vtep_mac(local.address)} mtu {local.mtu} type vxlan external "
-        f"dstport {CILIUM_PORT}",
-        f"link set {TUNNEL_DEVICE} up",
-        f"route add {local.router} dev {HOST_DEVICE} proto kernel scope link",
-        f"route add {local.pod_cidr} via {local.router} dev {HOST_DEVICE} proto kernel src {local.router}",
-        *(f"rule add preference {preference} lookup {table}" for table, preference in _PREFERENCES.items()),
-    )
+def _add_devices(net: kernel.Netlink, local: DatapathConfig) -> None:
+    """Create a node's devices, local routes and policy routing rules."""
+    mtu, router, no_arp = local.mtu, local.router, {"flags": _IFF_NOARP, "change": _IFF_NOARP}
+    net.ip.link("add", ifname=HOST_DEVICE, kind="veth", mtu=mtu, peer={"ifname": NET_DEVICE, "mtu": mtu})
+    for device, address in ((NET_DEVICE, None), (HOST_DEVICE, IPv4Interface(router))):
+        net.ip.link("set", index=if_nametoindex(device), **no_arp)
+        net.set_up(device, address)
+    vxlan = {"vxlan_collect_metadata": 1, "vxlan_learning": 0, "vxlan_port": CILIUM_PORT}
+    net.ip.link("add", ifname=TUNNEL_DEVICE, kind="vxlan", address=vtep_mac(local.address), mtu=mtu, **vxlan)
+    net.set_up(TUNNEL_DEVICE)
+    net.set_route(f"{router}/32", HOST_DEVICE, proto="kernel")
+    net.set_route(local.pod_cidr, HOST_DEVICE, router, proto="kernel", prefsrc=str(router))
+    for table, preference in _PREFERENCES.items():
+        net.ip.rule("add", priority=preference, table=table)
 
 
-def add_tunnel(local: DatapathConfig, entry: TunnelEntry) -> tuple[str, ...]:
-    """Return the `ip` commands that add a tunnel's neighbor entry, tunnel map entry and main table route."""
-    pod_cidr, node = entry.prefix, entry.endpoint
-    return (
-        f"neigh replace {node} lladdr {vtep_mac(node)} dev {TUNNEL_DEVICE} nud permanent",
-        f"route replace {pod_cidr} table {TUNNEL_TABLE} encap ip id {CILIUM_VNI} dst {node} "
-        f"via {node} dev {TUNNEL_DEVICE} onlink src {local.router} mtu {local.route_mtu}",
-        f"route replace {pod_cidr} via {local.router} dev {HOST_DEVICE} proto kernel src {local.router} "
-        f"mtu {local.route_mtu}",
-    )
-
-
-def remove_tunnel(entry: TunnelEntry) -> tuple[str, ...]:
-    """Return the `ip` commands that delete a tunnel map entry and its main table route."""
-    return f"route del {entry.prefix} table {TUNNEL_TABLE}", f"route del {entry.prefix} dev {HOST_DEVICE}"
-
-
-def _node_ips(entries: Collection[TunnelEntry]) -> set[IPv4Address]:
-    return {entry.endpoint for entry in entries}
+def _add_tunnel(net: kernel.Netlink, local: DatapathConfig, entry: TunnelEntry) -> None:
+    """Add a tunnel's neighbor entry, tunnel map entry and main table route."""
+    node, common = entry.endpoint, {"prefsrc": str(local.router), "metrics": {"mtu": local.route_mtu}}
+    tunnel = {"table": TUNNEL_TABLE, "flags": ["onlink"], "encap_type": _ENCAP_IP, "encap": _ENCAP_HEAD + node.packed}
+    index = if_nametoindex(TUNNEL_DEVICE)
+    net.ip.neigh("replace", dst=str(node), lladdr=vtep_mac(node), ifindex=index, state="permanent")
+    net.set_route(entry.prefix, TUNNEL_DEVICE, node, **tunnel, **common)
+    net.set_route(entry.prefix, HOST_DEVICE, local.router, proto="kernel", **common)
 
 
 def packet_filter(local: DatapathConfig) -> str:
@@ -202,26 +205,10 @@ comment "cilium host->cluster masquerade"
 
 def tunnel_map(netns: str) -> tuple[TunnelEntry, ...]:
     """Read a node's tunnel map from the kernel, including changes made by faults. Raises KernelError."""
-    command = ["ip", "-n", netns, "-json", "-4", "route", "show", "table", str(TUNNEL_TABLE)]
-    result = subprocess.run(command, capture_output=True, text=True)
-    if result.returncode:
-        # A routing table does not exist until its first route is added.
-        if "does not exist" in result.stderr:
-            return ()
-        raise kernel.KernelError(f"in {netns}: table {TUNNEL_TABLE} cannot be read: {result.stderr.strip()}")
-    rows = json.loads(result.stdout, object_pairs_hook=_rename_duplicates)
-    return tuple(
-        sorted(
-            TunnelEntry(IPv4Network(row["dst"]), IPv4Address(row["encap dst"]))
-            for row in rows
-            if row.get("encap") == "ip"
-        )
-    )
-
-
-def _rename_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Keep duplicate JSON keys: iproute2 emits "dst" for the route and then again for the tunnel endpoint."""
-    obj: dict[str, Any] = {}
-    for key, value in pairs:
-        obj[f"encap {key}" if key in obj else key] = value
-    return obj
+    entries = []
+    with kernel.netlink(netns) as net:
+        for route in net.ip.route("dump", family=AF_INET, table=TUNNEL_TABLE):
+            if route.get("encap_type") == _ENCAP_IP and not route["flags"] & _CLONED:
+                endpoint = bytes.fromhex(route.get("encap").replace(":", ""))[len(_ENCAP_HEAD) :][:4]
+                entries.append(TunnelEntry(IPv4Network((route.get("dst"), route["dst_len"])), IPv4Address(endpoint)))
+    return tuple(sorted(entries))

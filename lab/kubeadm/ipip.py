@@ -62,7 +62,8 @@ class _Relay:
             self._routes = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
         self._routes.bind((0, _RTMGRP_IPV4_ROUTE))
         # The queues hold a burst of probes. Packets that wait at a peering still count against the send buffer.
-        kernel.ip(namespace, [f"link set {DEVICE} txqueuelen 20000"])
+        with kernel.netlink(namespace) as net:
+            net.ip.link("set", index=socket.if_nametoindex(DEVICE), txqlen=20000)
         for option in (_SO_SNDBUFFORCE, _SO_RCVBUFFORCE):
             self._raw.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
         self.handlers = {
@@ -93,7 +94,10 @@ class _Relay:
 def _has_kernel_device(namespace: str) -> bool:
     """Creating any tunnel loads the module, which adds `tunl0` to every network namespace."""
     try:
-        kernel.ip(namespace, ["link add ipip0 type ipip remote 192.0.2.1", "link del ipip0", f"link show {DEVICE}"])
+        with kernel.netlink(namespace) as net:
+            net.ip.link("add", ifname="ipip0", kind="ipip", ipip_remote="192.0.2.1")
+            net.ip.link("del", index=socket.if_nametoindex("ipip0"))
+            socket.if_nametoindex(DEVICE)
     except kernel.KernelError:
         return False
     return True

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof.lab.network.fabric import netlink, peering_ends
+from meshproof.lab.network.fabric import peering_ends
+from meshproof.lab.runtime.kernel import netlink
 from meshproof.lab.topology import LabRegion, LabTopology
 
 
@@ -23,4 +24,4 @@ def add_routes(topology: LabTopology) -> None:
     for region in topology.regions:
         with netlink(region.router) as router:
             for destination, next_hop in vpc_routes(topology, region):
-                router.route("add", dst=str(destination), gateway=str(next_hop))
+                router.set_route(destination, via=next_hop, proto="static")

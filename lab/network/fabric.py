@@ -7,16 +7,12 @@ named after its remote end, and its alias is the cloud's name for that instance,
 from __future__ import annotations
 
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from socket import if_nametoindex
-from typing import Any
 
-from meshproof.lab.network import cloud
+from meshproof.lab.network import cloud, resolver
 from meshproof.lab.network.cloud import SUBNET_BRIDGE
 from meshproof.lab.runtime import kernel, netns
 from meshproof.lab.topology import (
@@ -32,12 +28,11 @@ from meshproof.model.plan import Encapsulation
 
 NODE_INTERFACE = "eth0"
 
-PEERING_RATE = "300mbit"
-"""Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
-IPIP_PEERING_RATE = "30mbit"
+PEERING_RATE = 300_000_000
+"""In bit/s. Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
+IPIP_PEERING_RATE = 30_000_000
 """What the TUN relay, which stands in for a missing ipip module, can carry for all regions at once."""
 
-_WORKERS = 4
 _GATEWAY_LINKS = int(IPv4Address("169.254.200.0"))
 
 _SYSCTLS = {
@@ -106,24 +101,10 @@ def build(topology: LabTopology) -> None:
         _configure_router(topology, region)
         for node in region.nodes:
             subnet = region.subnet_of(node)
-            with netlink(node.netns) as ip:
-                _configure_interface(ip, NODE_INTERFACE, IPv4Interface((node.address, subnet.prefixlen)))
-                _add_route(ip, gateway=str(subnet[1]))
-    with ThreadPoolExecutor(_WORKERS) as pool:
-        list(pool.map(partial(_load_rules, topology), topology.regions))
-        list(pool.map(partial(_limit_peerings, topology), topology.regions))
-
-
-@contextmanager
-def netlink(namespace: str) -> Iterator[Any]:
-    """Enter a network namespace and yield a `pyroute2.IPRoute`. Raises KernelError if a request fails."""
-    from pyroute2 import IPRoute, NetlinkError  # lazy: slow to import, and only one process needs it
-
-    with netns.inside(namespace), IPRoute(groups=0) as ip:
-        try:
-            yield ip
-        except NetlinkError as error:
-            raise kernel.KernelError(f"in {namespace}: netlink request failed: {error}") from error
+            with kernel.netlink(node.netns) as net:
+                net.set_up(NODE_INTERFACE, IPv4Interface((node.address, subnet.prefixlen)))
+                net.set_route("default", via=subnet[1])
+        kernel.load_tables(region.router, cloud.tables(topology, region))
 
 
 def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[LabRegion, IPv4Interface, IPv4Interface]]:
@@ -136,59 +117,48 @@ def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[Lab
 
 def _create_links(topology: LabTopology, region: LabRegion) -> None:
     """Create the router's bridge and links. Side `a` creates a peering's veth pair; `wide_area` joins TAP devices."""
-    pairs = [(node.alias, NODE_INTERFACE, node.netns, topology.node_mtu) for node in region.nodes]
-    for each in topology.peerings_of(region.name):
-        other = each.b if each.a == region.name else each.a
-        if topology.wide_area:
-            settings = f"mtu {topology.node_mtu} txqueuelen 20000"  # the queue holds a burst of probes
-            kernel.ip(region.router, [f"tuntap add {other} mode tap", f"link set {other} {settings}"])
-        elif each.a == region.name:
-            pairs.append((other, region.name, topology.region(other).router, topology.node_mtu))
-    pairs.append((INTERNET, region.name, INTERNET, UNDERLAY_MTU))
-    with netlink(region.router) as ip:
-        ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
-        for name, peer_name, peer_namespace, mtu in pairs:
-            with netns.path(peer_namespace).open() as namespace:
-                peer = {"ifname": peer_name, "mtu": mtu, "net_ns_fd": namespace.fileno()}
-                ip.link("add", ifname=name, kind="veth", mtu=mtu, peer=peer)
+    with kernel.netlink(region.router) as net:
+        net.ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
+        for node in region.nodes:
+            net.add_veth(node.alias, NODE_INTERFACE, node.netns, topology.node_mtu)
+        for each in topology.peerings_of(region.name):
+            other = each.b if each.a == region.name else each.a
+            if topology.wide_area:
+                net.ip.link("add", ifname=other, kind="tuntap", mode="tap", ifr={"no_pi": 1})
+                net.set_up(other, mtu=topology.node_mtu, txqlen=20000)  # the queue holds a burst of probes
+            elif each.a == region.name:
+                net.add_veth(other, region.name, topology.region(other).router, topology.node_mtu)
+        net.add_veth(INTERNET, region.name, INTERNET, UNDERLAY_MTU)
 
 
 def _configure_router(topology: LabTopology, region: LabRegion) -> None:
     """Configure the router's interfaces and routes, and blackhole the unused part of the VPC CIDR."""
     gateway = gateway_links(topology)[region.index]
-    with netlink(region.router) as ip:
+    rate = IPIP_PEERING_RATE if topology.encapsulation is Encapsulation.IPIP else PEERING_RATE
+    with kernel.netlink(region.router) as net:
         for subnet in region.plan.node_cidrs:
-            _configure_interface(ip, SUBNET_BRIDGE, IPv4Interface((subnet[1], subnet.prefixlen)))
+            net.set_up(SUBNET_BRIDGE, IPv4Interface((subnet[1], subnet.prefixlen)))
         bridge = if_nametoindex(SUBNET_BRIDGE)
         for node in region.nodes:
-            ip.link("set", index=if_nametoindex(node.alias), ifalias=node.name, master=bridge, state="up")
-        _configure_interface(ip, INTERNET, gateway.router_address, ifalias=cloud.gateway_name(topology, region.name))
-        _add_route(ip, gateway=str(gateway.internet_address.ip))
-        _add_route(ip, dst=str(region.plan.network), type="blackhole")
+            net.set_up(node.alias, ifalias=node.name, master=bridge)
+        net.set_up(INTERNET, gateway.router_address, ifalias=cloud.gateway_name(topology, region.name))
+        net.set_route("default", via=gateway.internet_address.ip)
+        net.set_route(region.plan.network, type="blackhole")
         for other, local, remote in peering_ends(topology, region):
-            _configure_interface(ip, other.name, local, ifalias=cloud.peering_name(topology, region.name, other.name))
-            _add_route(ip, dst=str(other.plan.network), gateway=str(remote.ip))
+            net.set_up(other.name, local, ifalias=cloud.peering_name(topology, region.name, other.name))
+            net.set_route(other.plan.network, via=remote.ip)
+            net.ip.tc("add", "tbf", if_nametoindex(other.name), rate=rate // 8, burst=128 << 10, latency="50ms")
 
 
 def _configure_internet(topology: LabTopology) -> None:
     """Configure the external hosts, with routes to the instances' public addresses only."""
-    with netlink(INTERNET) as ip:
-        for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS):
-            _configure_interface(ip, "lo", IPv4Interface(address))
+    with kernel.netlink(INTERNET) as net:
+        for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS, resolver.ADDRESS):
+            net.set_up("lo", IPv4Interface(address))
         for link, region in zip(gateway_links(topology), topology.regions, strict=True):
-            _configure_interface(ip, link.region, link.internet_address)
+            net.set_up(link.region, link.internet_address)
             # ssh and kubectl do not bind a source address.
-            _add_route(ip, dst=str(region.public_cidr), gateway=str(link.router_address.ip), prefsrc=str(ADMIN_ADDRESS))
-
-
-def _configure_interface(ip: Any, device: str, address: IPv4Interface, **attributes: str) -> None:
-    index = if_nametoindex(device)
-    ip.addr("add", index=index, address=str(address.ip), prefixlen=address.network.prefixlen)
-    ip.link("set", index=index, state="up", **attributes)
-
-
-def _add_route(ip: Any, **attributes: str) -> None:
-    ip.route("add", proto="boot", **attributes)  # match `ip route add`, which faults use to restore routes
+            net.set_route(region.public_cidr, via=link.router_address.ip, prefsrc=str(ADMIN_ADDRESS))
 
 
 def _write_sysctl(key: str, value: str) -> None:
@@ -198,18 +168,3 @@ def _write_sysctl(key: str, value: str) -> None:
     except FileNotFoundError:
         if not key.startswith("net/ipv6/"):  # the kernel may lack IPv6
             raise
-
-
-def _limit_peerings(topology: LabTopology, region: LabRegion) -> None:
-    rate = IPIP_PEERING_RATE if topology.encapsulation is Encapsulation.IPIP else PEERING_RATE
-    kernel.tc(
-        region.router,
-        (
-            f"qdisc add dev {other.name} root tbf rate {rate} burst 128kb latency 50ms"
-            for other in topology.neighbours(region.name)
-        ),
-    )
-
-
-def _load_rules(topology: LabTopology, region: LabRegion) -> None:
-    kernel.load_tables(region.router, cloud.tables(topology, region))

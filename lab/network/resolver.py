@@ -10,7 +10,7 @@ import os
 import sys
 from ipaddress import IPv4Address
 
-from meshproof.lab.runtime import kernel, netns
+from meshproof.lab.runtime import netns
 from meshproof.lab.topology import EGRESS, INTERNET
 
 ADDRESS = IPv4Address("198.51.100.53")
@@ -19,7 +19,6 @@ RESOLV_CONF = f"nameserver {ADDRESS}\n"
 
 def serve(name: str) -> None:
     """Exec dnsmasq in the `internet` namespace."""
-    kernel.ip(INTERNET, [f"address replace {ADDRESS}/32 dev lo"])
     options = {
         "conf-file": os.devnull,
         "host-record": f"{name},{EGRESS.address}",

@@ -1,16 +1,15 @@
-"""Run batches of `ip`, `bridge`, `tc` and `nft` commands in a network namespace.
-
-One process per batch is cheaper than importing a netlink library. All functions block.
-"""
+"""Configure a network namespace: links, addresses and routes with pyroute2, and rules with `nft`. All calls block."""
 
 from __future__ import annotations
 
 import os
-import re
 import subprocess
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from ipaddress import IPv4Interface
 from itertools import count
+from socket import if_nametoindex
+from typing import Any
 
 from meshproof.lab.runtime import netns
 
@@ -18,24 +17,58 @@ _PRIORITIES = count()
 
 
 class KernelError(Exception):
-    """A network configuration command failed."""
+    """A netlink request or an `nft` command failed."""
 
 
-def ip(namespace: str, commands: Iterable[str]) -> None:
-    """Run `ip` commands in order. Raises KernelError at the first failure."""
-    _batch("ip", namespace, commands)
+class Netlink:
+    """Netlink requests in one network namespace, with devices given by name. Keywords are those of pyroute2.
+
+    Attributes:
+        ip: a `pyroute2.IPRoute`, for all other requests.
+    """
+
+    def __init__(self, ip: Any) -> None:
+        self.ip = ip
+
+    def add_veth(self, device: str, peer: str, peer_namespace: str, mtu: int) -> None:
+        """Create a veth pair whose other end is in `peer_namespace`."""
+        with netns.path(peer_namespace).open() as namespace:
+            other_end = {"ifname": peer, "mtu": mtu, "net_ns_fd": namespace.fileno()}
+            self.ip.link("add", ifname=device, kind="veth", mtu=mtu, peer=other_end)
+
+    def set_up(self, device: str, address: IPv4Interface | None = None, **attributes: object) -> None:
+        """Add an address to a device unless it has it, set its attributes, and bring it up."""
+        index = if_nametoindex(device)
+        if address:
+            self.ip.addr("replace", index=index, address=str(address.ip), prefixlen=address.network.prefixlen)
+        self.ip.link("set", index=index, state="up", **attributes)
+
+    def set_route(self, destination: object, device: str = "", via: object = None, **attributes: object) -> None:
+        """Add or replace a route. Its defaults are those of `ip route add`, which faults use to restore routes."""
+        route: dict[str, object] = {"dst": str(destination), "proto": "boot"}
+        if device:
+            route |= {"oif": if_nametoindex(device), "scope": "universe" if via else "link"}
+        if via:
+            route["gateway"] = str(via)
+        self.ip.route("replace", **route | attributes)
 
 
-def tc(namespace: str, commands: Iterable[str]) -> None:
-    """Run `tc` commands in order. Raises KernelError at the first failure."""
-    _batch("tc", namespace, commands)
+@contextmanager
+def netlink(namespace: str) -> Iterator[Netlink]:
+    """Move this thread, which must run no event loop, into a network namespace. Failures there raise KernelError."""
+    from pyroute2 import IPRoute, NetlinkError  # slow to import, and most of the lab's processes do not need it
+
+    try:
+        with netns.inside(namespace), IPRoute(groups=0) as ip:
+            yield Netlink(ip)
+    except (NetlinkError, OSError) as error:
+        raise KernelError(f"in {namespace}: netlink request failed: {error}") from error
 
 
-def delete_if_present(program: str, namespace: str, commands: Iterable[str]) -> None:
-    """Run `ip` or `bridge` deletions, ignoring errors: an entry may have disappeared with its device."""
-    subprocess.run(
-        [program, "-n", namespace, "-force", "-batch", "-"], input=_script(commands), capture_output=True, text=True
-    )
+def delete_link(namespace: str, device: str) -> None:
+    """Delete a device with its addresses and routes, if it and the namespace exist."""
+    with suppress(KernelError), netlink(namespace) as net:
+        net.ip.link("del", index=if_nametoindex(device))
 
 
 def load_rules(namespace: str, table: str, rules: str) -> None:
@@ -69,28 +102,6 @@ def _nft(namespace: str, *arguments: str, script: str = "") -> subprocess.Comple
             return subprocess.run(["nft", *arguments], input=script, capture_output=True, text=True)
     except FileNotFoundError as error:
         raise KernelError(f"in {namespace}: cannot run nft {' '.join(arguments)}: {error}") from error
-
-
-def _batch(program: str, namespace: str, commands: Iterable[str]) -> None:
-    batch = tuple(commands)
-    if not batch:
-        return
-    argv = [program, "-n", namespace, "-batch", "-"]
-    result = subprocess.run(argv, input=_script(batch), capture_output=True, text=True)
-    if result.returncode:
-        raise KernelError(f"in {namespace}: {_describe_failure(program, batch, result.stderr)}")
-
-
-def _script(commands: Iterable[str]) -> str:
-    return "".join(f"{command}\n" for command in commands)
-
-
-def _describe_failure(program: str, batch: Sequence[str], stderr: str) -> str:
-    # iproute2 reports the failing line of stdin as "Command failed -:7".
-    failed = re.search(r"^Command failed -:(\d+)", stderr, re.MULTILINE)
-    command = f"{program} {batch[int(failed[1]) - 1]}" if failed else f"{program} -batch"
-    reason = " ".join(line for line in stderr.splitlines() if not line.startswith("Command failed"))
-    return f"`{command}` failed: {reason or 'no reason given'}"
 
 
 def schedule_first() -> None:

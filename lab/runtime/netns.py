@@ -49,7 +49,7 @@ def create(name: str) -> None:
         _call("unshare", target, _CLONE_NEWNET)
         try:
             _call("mount", target, _CURRENT_NETNS.encode(), bytes(target), b"none", _MS_BIND, None)
-            _loopback_up()
+            loopback_up()
         finally:
             _setns(original_fd, target)
     except OSError:
@@ -132,6 +132,7 @@ def _call(function: str, target: os.PathLike[str] | str, *arguments: object) -> 
         raise OSError(error, f"{function}: {os.strerror(error)}", os.fspath(target))
 
 
-def _loopback_up() -> None:
+def loopback_up() -> None:
+    """Bring `lo` up in this thread's namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP))

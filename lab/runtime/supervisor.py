@@ -21,7 +21,7 @@ from pathlib import Path
 from types import FrameType
 
 from meshproof.lab.runtime import kernel
-from meshproof.lab.runtime.netns import NETNS_DIR
+from meshproof.lab.runtime.netns import NETNS_DIR, loopback_up
 from meshproof.lab.runtime.paths import RUNTIME_DIR, LabFolder
 from meshproof.lab.runtime.stages import Stage, StageRecord, record
 
@@ -195,7 +195,7 @@ def mount_private_trees() -> None:
     """Mount a private /run and /proc. /sys stays the host's, because nodes need its cgroups.
 
     Raises:
-        subprocess.CalledProcessError: a mount or the loopback interface cannot be set up.
+        subprocess.CalledProcessError: a mount failed.
     """
     subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=0755", "tmpfs", "/run"], check=True)
     # Propagate network namespaces that are created later to slave mount namespaces.
@@ -203,7 +203,7 @@ def mount_private_trees() -> None:
     NETNS_DIR.mkdir()
     RUNTIME_DIR.mkdir(mode=0o755)
     subprocess.run(["mount", "-t", "proc", "proc", "/proc"], check=True)
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    loopback_up()
 
 
 def _raise_open_file_limit() -> None:

@@ -11,9 +11,9 @@ from meshproof.probes.agent.listeners import Listeners
 
 for name in "ab":
     netns.create(name)
-kernel.ip("a", ["link add eth0 type veth peer name eth0 netns b"])
+ip("a", *["link add eth0 type veth peer name eth0 netns b"])
 for name, local, remote in (("a", 1, 2), ("b", 2, 1)):
-    kernel.ip(name, [
+    ip(name, *[
         f"link add vx address 66:00:00:00:00:0{local} up type vxlan id 1 remote 192.0.2.{remote} dstport 4789",
         "link set eth0 up",
         f"address add 192.0.2.{local}/24 dev eth0",
@@ -38,7 +38,7 @@ measure(flows=80, segments=1, timeout=0.7)
 """
 
 SLOW_ACKNOWLEDGEMENTS = """
-kernel.tc("b", ["qdisc add dev eth0 root tbf rate 40kbit burst 1600 limit 1mb"])
+subprocess.run("tc -n b qdisc add dev eth0 root tbf rate 40kbit burst 1600 limit 1mb".split(), check=True)
 measure(flows=10, segments=7, timeout=30)
 """
 

@@ -49,17 +49,18 @@ def test_name_is_exclusive_until_deleted(contained):
     """)
 
 
-def test_error_names_failed_command(contained):
+def test_error_names_namespace_and_reason(contained):
     output = contained("""
         netns.create("a")
         try:
-            kernel.ip("a", ["link set lo up", "link add x type no-such-kind", "link set x up"])
+            with kernel.netlink("a") as net:
+                net.ip.link("add", ifname="x", kind="no-such-kind")
         except kernel.KernelError as error:
             print(error)
     """)
 
-    assert output.startswith("in a: `ip link add x type no-such-kind` failed: ")
-    assert "Unknown device type" in output
+    assert output.startswith("in a: netlink request failed: ")
+    assert "not supported" in output
 
 
 @pytest.mark.parametrize("name", ["", "..", "a/b"])

@@ -13,9 +13,9 @@ PODS = {"target": "10.0.1.1", "local": "10.0.1.2", "remote": "10.0.2.1"}
 netns.create("node")
 for number, (pod, address) in enumerate(PODS.items()):
     netns.create(pod)
-    kernel.ip("node", [f"link add to-{pod} type veth peer name eth0 netns {pod}", f"link set to-{pod} up",
+    ip("node", *[f"link add to-{pod} type veth peer name eth0 netns {pod}", f"link set to-{pod} up",
                        f"address add 10.0.{9 + number}.1/24 dev to-{pod}", f"route add {address}/32 dev to-{pod}"])
-    kernel.ip(pod, [f"address add {address}/32 dev eth0", "link set eth0 up",
+    ip(pod, *[f"address add {address}/32 dev eth0", "link set eth0 up",
                     f"route add 10.0.{9 + number}.1 dev eth0", f"route add default via 10.0.{9 + number}.1"])
 with netns.inside("node"):
     open("/proc/sys/net/ipv4/ip_forward", "w").write("1")

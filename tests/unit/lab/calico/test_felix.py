@@ -1,8 +1,10 @@
 """Test the tunnel device and nftables table of the simulated Felix."""
 
 import re
+from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import IPv4Network
+from types import SimpleNamespace
 
 from meshproof.lab.calico import felix
 from meshproof.lab.calico.felix import Dataplane, desired_state, filter_table
@@ -62,12 +64,13 @@ def test_tunnel_mtu_default_and_override(clusters):
 
 def test_applies_only_what_changed(clusters, monkeypatch):
     executed = []
-    monkeypatch.setattr(felix.kernel, "ip", lambda _netns, commands: executed.extend(commands))
+    net = SimpleNamespace(set_up=lambda device, address, mtu: executed.append(f"{device} {address} mtu {mtu}"))
+    monkeypatch.setattr(felix.kernel, "netlink", lambda _netns: nullcontext(net))
     monkeypatch.setattr(felix.kernel, "load_rules", lambda _netns, table, _rules: executed.append(table))
     state = desired_state(clusters["us-east-1"], clusters["us-east-1"].nodes[0])
     dataplane = Dataplane("node")
     dataplane.apply(state)
-    assert executed == ["address replace 192.168.0.64/32 dev tunl0", "link set tunl0 mtu 1480 up", "ip calico"]
+    assert executed == ["tunl0 192.168.0.64/32 mtu 1480", "ip calico"]
     executed.clear()
     dataplane.apply(replace(state, mtu=1400))
-    assert executed == ["address replace 192.168.0.64/32 dev tunl0", "link set tunl0 mtu 1400 up"]
+    assert executed == ["tunl0 192.168.0.64/32 mtu 1400"]
