@@ -96,7 +96,7 @@ schema: ## Regenerate the JSON schemas of the environment file and compliance.js
 
 lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"
 	@test -x .venv/bin/uv || .ci/setup.sh --dev
-	@$(LOCK) --extra aws --extra capture --extra lab -o requirements.txt
+	@$(LOCK) --extra aws --extra capture --extra figures --extra lab -o requirements.txt
 	@$(LOCK) --all-extras --constraint requirements.txt --no-annotate -o requirements-dev.txt
 
 clean: ## Remove reports and caches; .venv stays

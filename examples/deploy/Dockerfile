@@ -5,7 +5,7 @@ FROM ${BASE} AS build
 WORKDIR /src
 COPY . .
 RUN python -m venv /opt/meshproof \
-    && /opt/meshproof/bin/pip install --no-cache-dir -c requirements.txt '.[aws,capture]'
+    && /opt/meshproof/bin/pip install --no-cache-dir -c requirements.txt '.[aws,capture,figures]'
 
 FROM ${BASE}
 # For signatures, and for the `ssh` section of the environment file.

@@ -32,7 +32,7 @@ jobs:
           node-version: "22"
 
       - name: Install
-        run: pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture]'
+        run: pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture,figures]'
 
       - if: vars.AWS_ROLE_ARN != ''
         uses: aws-actions/configure-aws-credentials@v5

@@ -15,7 +15,7 @@ meshproof:
     when: always
   before_script:
     - apt-get update && apt-get install -y --no-install-recommends nodejs npm # for Allure
-    - pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture]'
+    - pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture,figures]'
   script:
     - |
       if [ -n "${SIGNING_KEY:-}" ]; then

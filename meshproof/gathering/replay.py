@@ -42,8 +42,7 @@ class Recording:
         for path in sorted(folder.glob("facts/*.json")):
             if path != (expected := facts_file(path.parent, path.stem)) and not expected.exists():
                 raise RecordingError(
-                    f"--replay {folder}: expected facts/{expected.name}, found {path.name}; "
-                    "compress it with gzip, or record again if an earlier version wrote it"
+                    f"--replay {folder}: expected facts/{expected.name}, found {path.name}; compress it with gzip"
                 )
         self.environment = self._fleet.plan.name
         self.title = f"{self.environment} ({self.provenance.label})"
@@ -69,7 +68,7 @@ class Recording:
 
 
 def record(run: Run, fleet: Fleet, folder: Path) -> None:
-    """Save the facts of a run for ``--replay``, without cluster and database access details."""
+    """Save the facts of a run for ``--replay``, compressed, without cluster and database access details."""
     folder.mkdir(parents=True, exist_ok=True)
     handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
     identities = tuple(replace(identity, server=None, user=None) for identity in fleet.identities)
@@ -82,7 +81,10 @@ def record(run: Run, fleet: Fleet, folder: Path) -> None:
         for stale in (folder / "facts").glob(pattern):  # stale files would mask families missing from this run
             stale.unlink()
         for facts in run.facts.glob(pattern):
-            shutil.copy(facts, folder / "facts" / facts.name)
+            if facts.suffix == ".json":
+                write_text(folder / "facts" / f"{facts.name}.gz", facts.read_text("utf-8"), verbatim=True)
+            else:
+                shutil.copy(facts, folder / "facts" / facts.name)
 
 
 def write_run_manifest(folder: Path, run: Run, source: Source) -> None:

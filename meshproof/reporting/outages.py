@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,11 @@ HEADER = (
 )
 NETWORK_HEADER = ("at_s", "fact", "region", "remote", "state", "detail")
 SUFFIXES = ("svg", "csv", "network.csv")
+NO_TIMELINE = (
+    '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 900 30"><text y="20">'
+    "No timeline was drawn: install the extra meshproof[figures]. The CSV files of this outage have the same data."
+    "</text></svg>\n"
+)
 
 
 def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
@@ -36,12 +42,18 @@ def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
     folder.mkdir(exist_ok=True)
     figure, table, network = files = _files(outage, folder)
     if not network.exists():
-        from meshproof.reporting.figures.outage_timeline import draw_timeline
-
-        write_text(figure, draw_timeline(plan, outage))
+        write_text(figure, _timeline(plan, outage))
         write_text(table, history_as_csv(outage))
         write_text(network, network_as_csv(outage))
     return files
+
+
+def _timeline(plan: Plan, outage: Outage) -> str:
+    if not find_spec("matplotlib"):
+        return NO_TIMELINE
+    from meshproof.reporting.figures.outage_timeline import draw_timeline
+
+    return draw_timeline(plan, outage)
 
 
 def _files(outage: Outage, folder: Path) -> list[Path]:

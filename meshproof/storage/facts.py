@@ -24,8 +24,9 @@ _COMPRESSED = ("reachability", "enforcement", OUTAGE_PREFIX)
 
 
 def facts_file(folder: Path, name: str) -> Path:
-    """Return the path of a family ("routing") or an outage ("outage-two-regions")."""
-    return folder / (f"{name}.json.gz" if name.startswith(_COMPRESSED) else f"{name}.json")
+    """Return the path of a family ("routing") or an outage ("outage-two-regions"). A recording compresses all."""
+    compressed = folder / f"{name}.json.gz"
+    return compressed if name.startswith(_COMPRESSED) or compressed.exists() else folder / f"{name}.json"
 
 
 def write_facts(path: Path, facts: object) -> None:

@@ -59,8 +59,7 @@ def verify_manifest(folder: Path) -> Manifest | None:
         OSError: a file cannot be read.
     """
     if not (folder / MANIFEST).exists():
-        report = folder / "compliance.json"
-        if report.exists() and b'"gate":' in report.read_bytes():  # earlier versions wrote neither
+        if (folder / "compliance.json").exists():
             raise ValueError(f"{MANIFEST} is missing")
         return None
     try:

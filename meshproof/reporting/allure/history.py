@@ -38,13 +38,14 @@ def _series(compliance: Compliance) -> tuple[str, bool]:
 def _data_point(compliance: Compliance) -> dict[str, Any]:
     results = {}
     for test in allure_tests(compliance):
-        history_id = f"{_md5(test['testCaseId'])}.{_md5('')}"  # Allure 3 hashes the test case and its parameters
+        history_id = f"{_md5(test.testCaseId)}.{_md5('')}"  # Allure 3 hashes the test case and its parameters
         results[history_id] = {
-            **{key: test[key] for key in ("name", "fullName", "status", "start", "stop", "labels")},
-            **test["statusDetails"],
-            "id": _md5(test["uuid"]),
+            **{key: getattr(test, key) for key in ("name", "fullName", "status", "start", "stop")},
+            **({"message": test.statusDetails.message} if test.statusDetails.message else {}),
+            "labels": [vars(label) for label in test.labels],
+            "id": _md5(test.uuid),
             "historyId": history_id,
-            "duration": test["stop"] - test["start"],
+            "duration": test.stop - test.start,
             "environment": "default",
         }
     return {

@@ -1,4 +1,4 @@
-"""Render Allure result files: one test per requirement, with its checks as steps.
+"""Render Allure results with `allure_commons`: one test per requirement, with its checks as steps.
 
 allure-pytest's own results would disagree with the gate: they omit requirements without a check and checks whose worker
 crashed, and show a failure after a skipped subtest as skipped.
@@ -11,8 +11,21 @@ import re
 from collections.abc import Iterator, Mapping
 from html import escape
 from pathlib import Path
-from typing import Any
 from uuid import NAMESPACE_URL, uuid5
+
+from allure_commons.logger import AllureMemoryLogger
+from allure_commons.model2 import (
+    ATTACHMENT_PATTERN,
+    TEST_CASE_PATTERN,
+    Attachment,
+    Label,
+    Parameter,
+    Status,
+    StatusDetails,
+    TestResult,
+    TestStepResult,
+)
+from allure_commons.types import LabelType
 
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.loader import FinishedRun
@@ -47,18 +60,22 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
         "categories.json": json.dumps(CATEGORIES).encode(),
     }
     evidence = {row.id: row.evidence for row in run.compliance.requirements}
+    logger = AllureMemoryLogger()  # its file logger picks random names, and a rebuilt report must have equal checksums
     for position, result in enumerate(allure_tests(run.compliance)):
-        result |= {key: result[key] + position for key in ("start", "stop")}  # Allure numbers tests by start time
-        for record in evidence.get(result["fullName"], ()):
+        result.start, result.stop = result.start + position, result.stop + position  # Allure numbers tests by start
+        for record in evidence.get(result.fullName, ()):
             path = run.folder / record.path
             limit = MAX_FIGURE_OR_CAPTURE_BYTES if path.suffix in (".svg", ".png", ".pcap") else MAX_TEXT_BYTES
             if not record.path.startswith(("facts/", "fleet.json")) and path.stat().st_size <= limit:
                 # A copy per test: Allure 3 shows a shared file in only one of them.
-                source = f"{PREFIX}{uuid5(NAMESPACE_URL, result['uuid'] + record.path)}-attachment{path.suffix}"
-                files[source] = path.read_bytes()
-                result["attachments"].append({"name": path.name, "source": source, "type": record.media_type})
-        files[f"{PREFIX}{result['uuid']}-result.json"] = json.dumps(result).encode()
-    return files
+                prefix = f"{PREFIX}{uuid5(NAMESPACE_URL, result.uuid + record.path)}"
+                source = ATTACHMENT_PATTERN.format(prefix=prefix, ext=path.suffix[1:])
+                logger.report_attached_data(path.read_bytes(), source)
+                result.attachments.append(Attachment(path.name, source, record.media_type))
+        logger.report_result(result)
+    for case in logger.test_cases:
+        files[TEST_CASE_PATTERN.format(prefix=PREFIX + case["uuid"])] = json.dumps(case).encode()
+    return files | dict(logger.attachments)
 
 
 def remove_results(folder: Path) -> None:
@@ -68,55 +85,58 @@ def remove_results(folder: Path) -> None:
             path.unlink()
 
 
-def allure_tests(compliance: Compliance) -> Iterator[dict[str, Any]]:
-    """Yield the content of each result file, without attachments."""
+def allure_tests(compliance: Compliance) -> Iterator[TestResult]:
+    """Yield the result of each requirement, and that of the gate if the run had an error. None has attachments."""
     if error := gate_error(compliance):
-        yield _test(compliance, "gate", 0, {"epic": "Gate", "suite": "Gate", "severity": "blocker"}) | {
-            "name": GATE_CASE,
-            "status": "broken",
-            "statusDetails": {"message": f"run-error: {error}"},
-        }
+        labels = {LabelType.EPIC: "Gate", LabelType.SUITE: "Gate", LabelType.SEVERITY: "blocker"}
+        details = StatusDetails(message=f"run-error: {error}")
+        yield _test(compliance, "gate", 0, labels, name=GATE_CASE, status=Status.BROKEN, statusDetails=details)
     for area in compliance.areas:
         for row in compliance.in_area(area.id):
             yield _requirement_test(compliance, f"{area.id} {area.name}", row)
 
 
-def _test(compliance: Compliance, identifier: str, seconds: float, labels: Mapping[str, str]) -> dict[str, Any]:
-    return {
-        "uuid": str(uuid5(NAMESPACE_URL, f"{compliance.run.id}/{identifier}")),
+def _test(
+    compliance: Compliance, identifier: str, seconds: float, labels: Mapping[str, str], **fields: object
+) -> TestResult:
+    return TestResult(
+        uuid=str(uuid5(NAMESPACE_URL, f"{compliance.run.id}/{identifier}")),
+        labels=[Label(name, value) for name, value in labels.items()],
         **dict.fromkeys(("fullName", "testCaseId", "historyId"), identifier),
         **_interval(compliance, seconds),
-        "labels": [{"name": name, "value": value} for name, value in labels.items()],
-        "attachments": [],
-    }
+        **fields,
+    )
 
 
-def _requirement_test(compliance: Compliance, area: str, row: RequirementEntry) -> dict[str, Any]:
-    labels = {"epic": area, "suite": area, "severity": row.severity.value, "tag": row.level.value.upper()}
-    labels |= {"requirement": row.id, "verdict": row.verdict.value, "environment": compliance.environment.name}
+def _requirement_test(compliance: Compliance, area: str, row: RequirementEntry) -> TestResult:
+    labels = {LabelType.EPIC: area, LabelType.SUITE: area, LabelType.SEVERITY: row.severity.value}
+    labels |= {LabelType.TAG: row.level.value.upper(), "requirement": row.id, "verdict": row.verdict.value}
     details = "".join(f"<p><b>{label}:</b> {escape(text)}</p>" for label, text in requirement_details(row))
-    return _test(compliance, row.id, sum(check.seconds for check in row.tests), labels) | {
-        "name": f"{row.id} {row.title}",
-        "status": requirement_status(compliance, row),
-        "statusDetails": {} if row.verdict is Outcome.MET else {"message": status_message(compliance, row)},
-        "descriptionHtml": re.sub(r"`([^`<]+)`", r"<code>\1</code>", details),
-        "steps": [_step(check) | _interval(compliance, check.seconds) for check in row.tests],
-    }
+    return _test(
+        compliance,
+        row.id,
+        sum(check.seconds for check in row.tests),
+        labels | {"environment": compliance.environment.name},
+        name=f"{row.id} {row.title}",
+        status=requirement_status(compliance, row),
+        statusDetails=StatusDetails(message=None if row.verdict is Outcome.MET else status_message(compliance, row)),
+        descriptionHtml=re.sub(r"`([^`<]+)`", r"<code>\1</code>", details),
+        steps=[_step(compliance, check) for check in row.tests],
+    )
 
 
-def _step(check: CheckEntry) -> dict[str, Any]:
+def _step(compliance: Compliance, check: CheckEntry) -> TestStepResult:
     status = verdict_status(check.verdict)
     values = {"expected": check.expected, "observed": check.reason}
-    return {
-        "name": check.nodeid,
-        "status": status,
-        "statusDetails": {"message": check.reason, "trace": check.traceback} if check.traceback else {},
-        "parameters": [{"name": name, "value": value} for name, value in values.items() if value],
-        "steps": [
-            {"name": f"{each.subject}: expected {each.expected}; observed {each.observed}", "status": status}
-            for each in check.findings
-        ],
-    }
+    findings = (f"{each.subject}: expected {each.expected}; observed {each.observed}" for each in check.findings)
+    return TestStepResult(
+        name=check.nodeid,
+        status=status,
+        statusDetails=StatusDetails(message=check.reason, trace=check.traceback) if check.traceback else None,
+        parameters=[Parameter(name, value) for name, value in values.items() if value],
+        steps=[TestStepResult(name=finding, status=status) for finding in findings],
+        **_interval(compliance, check.seconds),
+    )
 
 
 def _interval(compliance: Compliance, seconds: float) -> dict[str, int]:

@@ -6,10 +6,10 @@ inner UDP port, because the tunnel port or VNI may be misconfigured.
 
 from __future__ import annotations
 
-import struct
 from base64 import b64encode
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from io import BytesIO
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, TypeAlias
 
@@ -30,7 +30,6 @@ ESP = 50
 WIREGUARD_DATA = 0x04000000
 """The first word of a WireGuard transport data message: type 4 and three reserved bytes."""
 LINKTYPE_IPV4 = 228
-_PCAP_MAGIC, _PCAP_VERSION = 0xA1B2C3D4, (2, 4)
 
 # Opcodes from linux/bpf_common.h.
 _LOAD_WORD, _LOAD_HALF, _LOAD_BYTE = 0x20, 0x28, 0x30  # A = packet[k]
@@ -210,9 +209,12 @@ def _parse_tunnel(port: int, payload: bytes) -> Any:
 
 def encode_pcap(packets: Sequence[tuple[float, bytes]]) -> str:
     """Return (Unix time in seconds, packet) pairs as a base64-encoded pcap file."""
-    file = struct.pack("<IHHiIII", _PCAP_MAGIC, *_PCAP_VERSION, 0, 0, SNAP_BYTES, LINKTYPE_IPV4)
+    from scapy.utils import RawPcapWriter
+
+    file = BytesIO()
+    writer = RawPcapWriter(file, linktype=LINKTYPE_IPV4, endianness="<", snaplen=SNAP_BYTES)  # type: ignore[arg-type]
+    writer.write_header(None)
     for seconds, data in packets:
-        ts_sec, ts_usec = divmod(round(seconds * 1e6), 1_000_000)
-        length = max(len(data), int.from_bytes(data[2:4], "big"))
-        file += struct.pack("<IIII", ts_sec, ts_usec, len(data), length) + data
-    return b64encode(file).decode("ascii")
+        second, microsecond = divmod(round(seconds * 1e6), 1_000_000)
+        writer.write_packet(data, second, microsecond, wirelen=max(len(data), int.from_bytes(data[2:4])))
+    return b64encode(file.getvalue()).decode("ascii")

@@ -4,6 +4,7 @@ import pytest
 
 from meshproof.gathering.replay import Recording, RecordingError, record
 from meshproof.provision.progress import NoProgress
+from meshproof.storage.files import read_bytes
 from meshproof.storage.manifest import write_manifest
 from meshproof.storage.run_folder import begin_run
 
@@ -27,3 +28,10 @@ def test_an_uncompressed_outage_is_rejected_rather_than_ignored(folder):
     (folder / "facts/outage-pods.json").write_text("{}")
     with pytest.raises(RecordingError, match=r"expected facts/outage-pods\.json\.gz, found outage-pods\.json"):
         Recording(folder)
+
+
+def test_compresses_all_facts(tmp_path, folder):
+    run = begin_run(tmp_path / "other", "unit")
+    (run.facts / "routing.json").write_text("{}")
+    record(run, Recording(folder).open(begin_run(tmp_path / "third", "unit"), NoProgress()), folder)
+    assert {path.name: read_bytes(path) for path in (folder / "facts").iterdir()} == {"routing.json.gz": b"{}"}
