@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http import HTTPStatus
 from ipaddress import IPv4Address
 
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.nodes import list_nodes
 from meshproof.model.fleet import ClusterHandle
@@ -30,21 +30,13 @@ def identify(handles: Iterable[ClusterHandle], cni: Cni) -> dict[str, str]:
     Raises:
         ProvisionError: a cluster is unreachable, denies access or lacks the CNI's API group.
     """
-    identities: dict[str, str] = {}
-    errors: list[ProvisionError] = []
-    handles = tuple(handles)
-    with ThreadPoolExecutor(max_workers=len(handles)) as pool:
-        futures = [(handle, pool.submit(_cluster_uid, handle, cni)) for handle in handles]
-    for handle, future in futures:
-        try:
-            identities[handle.region] = future.result()
-        except ProvisionError as error:
-            errors.append(error)
+    results = map_concurrently(lambda handle: _cluster_uid(handle, cni), handles, catch=ProvisionError)
+    errors = [result for _, result in results if isinstance(result, ProvisionError)]
     if len(errors) == 1:
         raise errors[0]
     if errors:
-        raise CompoundError(f"{len(errors)} of {len(handles)} clusters cannot be used", errors)
-    return identities
+        raise CompoundError(f"{len(errors)} of {len(results)} clusters cannot be used", errors)
+    return {handle.region: str(uid) for handle, uid in results}
 
 
 def require_distinct_clusters(handles: Iterable[ClusterHandle], identities: Mapping[str, str]) -> None:
@@ -64,9 +56,7 @@ def require_distinct_clusters(handles: Iterable[ClusterHandle], identities: Mapp
 
 def detect_federation(handles: Iterable[ClusterHandle]) -> bool:
     """Return whether any cluster has a RemoteClusterConfiguration. Raises `ProvisionError` if one is unreachable."""
-    handles = tuple(handles)
-    with ThreadPoolExecutor(max_workers=len(handles)) as pool:
-        return any(pool.map(_has_remote_clusters, handles))
+    return any(found for _, found in map_concurrently(_has_remote_clusters, handles))
 
 
 def _has_remote_clusters(handle: ClusterHandle) -> bool:
@@ -81,9 +71,7 @@ def _has_remote_clusters(handle: ClusterHandle) -> bool:
 
 def server_versions(handles: Iterable[ClusterHandle]) -> dict[str, str]:
     """Return each region's API server version ("v1.31.4+k3s1"), or "unknown"."""
-    handles = tuple(handles)
-    with ThreadPoolExecutor(max_workers=len(handles)) as pool:
-        return dict(zip((handle.region for handle in handles), pool.map(_version, handles), strict=True))
+    return {handle.region: version for handle, version in map_concurrently(_version, handles)}
 
 
 def _version(handle: ClusterHandle) -> str:

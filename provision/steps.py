@@ -20,8 +20,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
+from tenacity import wait_exponential
+
+from meshproof.polling import poll
 from meshproof.provision.errors import CompoundError, ProvisionError
 
 if TYPE_CHECKING:
@@ -94,19 +97,19 @@ class StepContext:
             raise ProvisionError(f"timed out after {self.timeout:g} s{waiting_for and ' waiting for '}{waiting_for}")
         return seconds
 
-    def wait_for(self, what: str, poll: Callable[[], T | None], *, interval: float = 2.0) -> T:
+    def wait_for(self, what: str, fetch: Callable[[], T | None], *, interval: float = 2.0) -> T:
         """Poll until the result is truthy and return it, backing off to `interval` seconds.
 
         Raises:
             ProvisionError: timed out waiting for `what`.
         """
-        self.log(f"waiting for {what}")
-        pause = min(0.2, interval)
-        while not (result := poll()):
-            self.cancelled.wait(min(pause, self.remaining(what)))
+
+        def pause(seconds: float) -> None:
+            self.cancelled.wait(min(seconds, self.remaining(what)))
             self.remaining(what)
-            pause = min(2 * pause, interval)
-        return result
+
+        self.log(f"waiting for {what}")
+        return cast(T, poll(fetch, wait=wait_exponential(0.2, max=interval), sleep=pause))
 
     def run(
         self,

@@ -17,8 +17,6 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any
 
-from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
-
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.cluster.profiles import profile_of
 from meshproof.lab.kube.objects import is_ready
@@ -26,6 +24,7 @@ from meshproof.lab.kube.reader import AdminReader, UnreadableError
 from meshproof.lab.runtime import netns
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import API_SERVER_PORT, EGRESS, LabNode, LabRegion, LabTopology
+from meshproof.polling import poll
 
 START_TIMEOUT = timedelta(minutes=4)
 
@@ -47,13 +46,13 @@ class Deadline:
 
     def wait_for(self, check: Callable[..., Any], *arguments: Any) -> None:
         """Retry a check until it passes; at the deadline, raise its last error."""
-        retrying = Retrying(
-            retry=retry_if_exception_type((NotReadyError, UnreadableError)),
-            stop=stop_after_delay(max(0.0, self._end - time.monotonic())),
-            wait=wait_fixed(_POLL_INTERVAL),
-            reraise=True,
+        poll(
+            lambda: check(*arguments),
+            until=lambda _: True,
+            within=timedelta(seconds=self._end - time.monotonic()),
+            wait=_POLL_INTERVAL,
+            transient=lambda error: isinstance(error, NotReadyError | UnreadableError),
         )
-        retrying(check, *arguments)
 
 
 def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = START_TIMEOUT) -> None:

@@ -10,7 +10,6 @@ from pathlib import Path
 from textwrap import shorten
 from typing import Any
 
-from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_fixed
 from urllib3.exceptions import HTTPError
 
 from meshproof.kube.transport import Transport
@@ -19,6 +18,7 @@ from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.faults.model import CommandOutput, FaultError
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.model.plan import Plan
+from meshproof.polling import poll
 from meshproof.provision.errors import ProvisionError
 
 COMMAND_TIMEOUT = timedelta(seconds=30)
@@ -31,15 +31,8 @@ def wait_for(ready: Callable[[], bool], timeout: timedelta, what: str) -> None:
     Raises:
         FaultError: the timeout expired. The message ends with "waiting for {what}".
     """
-    attempts = Retrying(
-        retry=retry_if_result(lambda done: not done),
-        stop=stop_after_delay(timeout),
-        wait=wait_fixed(_POLL_S),
-    )
-    try:
-        attempts(ready)
-    except RetryError:
-        raise FaultError(f"timed out after {timeout.total_seconds():.0f} s waiting for {what}") from None
+    if not poll(ready, within=timeout, wait=_POLL_S):
+        raise FaultError(f"timed out after {timeout.total_seconds():.0f} s waiting for {what}")
 
 
 class LabControl:

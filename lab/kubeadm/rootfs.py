@@ -21,6 +21,7 @@ from pathlib import Path
 
 from filelock import FileLock
 
+from meshproof.concurrency import map_concurrently
 from meshproof.lab.database.standin import POSTGRESQL
 from meshproof.lab.runtime.host import check_host, search_path
 from meshproof.provision.errors import ProvisionError
@@ -176,8 +177,7 @@ def _install_debian(work: Path, step: StepContext) -> None:
 
 
 def _install_conda(work: Path, step: StepContext) -> None:
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(partial(_unpack, work, step), _CONDA))
+    map_concurrently(partial(_unpack, work, step), _CONDA, limit=6)
 
 
 def _unpack(work: Path, step: StepContext, package: str) -> None:

@@ -14,9 +14,8 @@ from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
-from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
-
 from meshproof.lab.runtime.netns import NETNS_DIR
+from meshproof.polling import poll
 
 TIMEOUT = timedelta(seconds=10)
 _POLL_INTERVAL_S = 0.01
@@ -46,7 +45,7 @@ def stop(prefixes: Sequence[str]) -> None:
         _send(running, signal.SIGSTOP)
         return running
 
-    _poll_until_empty(stop_running)
+    _repeat(stop_running)
 
 
 def resume(prefixes: Sequence[str]) -> None:
@@ -57,7 +56,7 @@ def resume(prefixes: Sequence[str]) -> None:
         _send(stopped, signal.SIGCONT)
         return stopped
 
-    _poll_until_empty(resume_stopped)
+    _repeat(resume_stopped)
 
 
 ACTIONS: dict[str, Callable[[Sequence[str]], None]] = {"STOP": stop, "CONT": resume}
@@ -85,14 +84,8 @@ def _send(targets: dict[int, str], number: signal.Signals) -> None:
             os.kill(pid, number)
 
 
-def _poll_until_empty(poll: Callable[[], dict[int, str]]) -> None:
-    attempts = Retrying(
-        retry=retry_if_result(bool),
-        wait=wait_fixed(_POLL_INTERVAL_S),
-        stop=stop_after_delay(TIMEOUT.total_seconds()),
-        retry_error_callback=lambda state: state.outcome.result() if state.outcome else {},
-    )
-    if remaining := attempts(poll):
+def _repeat(send: Callable[[], dict[int, str]]) -> None:
+    if remaining := poll(send, until=lambda pending: not pending, within=TIMEOUT, wait=_POLL_INTERVAL_S):
         details = ", ".join(f"{pid} in state {state}" for pid, state in remaining.items())
         raise SignalTimeoutError(f"signal had no effect after {TIMEOUT.total_seconds():g} s: {details}")
 

@@ -11,11 +11,11 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from filelock import FileLock
-from tenacity import RetryCallState, Retrying, retry_if_result, wait_fixed
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import format_list
+from meshproof.polling import poll
 from meshproof.storage.files import write_json
 from meshproof.storage.run_folder import Run
 
@@ -50,22 +50,16 @@ def wait_for_replication(database: DatabaseAdapter, should_abort: Callable[[], b
     start = time.monotonic()
     missing, since = "", start
 
-    def should_stop(state: RetryCallState) -> bool:
+    def finished(status: str) -> bool:
         nonlocal missing, since
-        now, status = time.monotonic(), state.outcome.result() if state.outcome else ""
+        now = time.monotonic()
         if status != missing:
             missing, since = status, now
-        if now - start >= REPLICATION_TIMEOUT.total_seconds() or now - since >= STALL_TIMEOUT.total_seconds():
+        if not status or now - since >= STALL_TIMEOUT.total_seconds():
             return True
         return now - start >= PARTITION_CHECK_DELAY.total_seconds() and should_abort()
 
-    attempts = Retrying(
-        retry=retry_if_result(bool),
-        wait=wait_fixed(POLL_INTERVAL),
-        stop=should_stop,
-        retry_error_callback=lambda _state: missing,
-    )
-    return str(attempts(database.unhealthy_reason))
+    return poll(database.unhealthy_reason, until=finished, within=REPLICATION_TIMEOUT, wait=POLL_INTERVAL)
 
 
 def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], Partitions]) -> str:

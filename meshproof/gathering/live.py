@@ -12,13 +12,12 @@ from datetime import timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, TypeVar
 
-from tenacity import Retrying, retry_if_result, wait_fixed
-
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, Policies
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.polling import poll
 from meshproof.probes.observers.observer import families, observe
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
 from meshproof.provision.errors import ProvisionError
@@ -231,8 +230,4 @@ def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
         counts = {region: sum(map(is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)}
         return all(counts.get(region.name, 0) >= region.node_count for region in mesh.fleet.plan.regions)
 
-    wait = Retrying(
-        retry=retry_if_result(lambda ready: not ready),
-        wait=wait_fixed(NODE_POLL_INTERVAL),
-    )
-    wait(lambda: environment_ready.done() or nodes_ready())
+    poll(lambda: environment_ready.done() or nodes_ready(), wait=NODE_POLL_INTERVAL)

@@ -36,6 +36,7 @@ USER_AGENT = "meshproof"
 """Appears in audit logs and as the field manager."""
 
 IDLE_CONNECTIONS = 16
+"""Per server, and so the number of requests to send at once."""
 SUBPROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
 
 _LOADER_LOCK = threading.Lock()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import mimetypes
 import re
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.redaction import redact
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.integrity import ALLURE_PAGE, CHECKSUMS, SIGNATURE, verify_checksums
@@ -37,8 +37,7 @@ def upload_run(folder: Path, url: str) -> str:
 
     try:
         client = boto3.session.Session().client("s3", config=Config(connect_timeout=10, retries={"mode": "standard"}))
-        with ThreadPoolExecutor(max_workers=8) as pool:
-            list(pool.map(put, names))
+        map_concurrently(put, names, limit=8)
         put(CHECKSUMS)
     except (BotoCoreError, ClientError, OSError, ValueError) as error:
         remedy = "check the bucket, the AWS credentials and the permission s3:PutObject, then run `meshproof upload`"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, shared_zone
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import DnsResponse, QueryPurpose
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 from meshproof.provision.outages.replicas import deployment_scaled_to_zero
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from meshproof.analysis.underlay.nodes import PeeringLoss, PeeringPhase, RegionPing
 from meshproof.model.facts import Gap, ProbeOutcome
 from meshproof.model.fleet import VantageKind
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 
 if TYPE_CHECKING:
     from meshproof.kube.cluster import Cluster

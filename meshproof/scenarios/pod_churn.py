@@ -27,7 +27,7 @@ from meshproof.model.facts import Addressing, Gap
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import BgpTopology, Cni
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 if TYPE_CHECKING:

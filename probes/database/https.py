@@ -14,8 +14,8 @@ from http import HTTPStatus
 from itertools import product
 
 from meshproof.analysis.formation.members import PlannedMember
+from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import HealthResponse
-from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.dialer import Dialer
 
 MAX_BODY_BYTES = 64 << 20

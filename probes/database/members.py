@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from meshproof.analysis.formation.members import PlannedMember, database_of, region_members
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.model.plan import Plan
-from meshproof.probes.database.concurrency import map_concurrently
 
 
 class MemberCache:

@@ -8,8 +8,8 @@ from datetime import timedelta
 from functools import partial
 from uuid import UUID, uuid4
 
+from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import CrossRegionRead
-from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.session import SqlSession
 

@@ -14,10 +14,10 @@ from datetime import timedelta
 from itertools import cycle
 
 from meshproof.analysis.dns.zones import zone_of
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.kube.frames import DATA, END, OPEN, frame, pop_frames
-from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.runtime.agent_bundle import COMMAND, RELAY, agent_program
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet

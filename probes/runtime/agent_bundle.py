@@ -10,8 +10,6 @@ from importlib.util import MAGIC_NUMBER
 from pathlib import Path
 from threading import Lock
 
-import meshproof
-
 AGENT, RELAY = "meshproof.probes.agent.multiplexer", "meshproof.probes.agent.relay"
 """The entry points: modules with a function `run_from_stdin`."""
 
@@ -51,11 +49,11 @@ def agent_modules(entry: str = AGENT) -> dict[str, str]:
 
     Imports from `typing` are blanked: that module is slow to import, and annotations are never evaluated.
     """
-    modules, pending = {}, [entry]
+    modules, pending = dict[str, str](), [entry]
     while pending:
         if (name := pending.pop()) not in modules:
             parts = name.split(".")
-            text = Path(meshproof.__file__).parent.joinpath(*parts[1:]).with_suffix(".py").read_text("utf-8")
+            text = Path(__file__).parents[2].joinpath(*parts[1:]).with_suffix(".py").read_text("utf-8")
             modules |= {".".join(parts[:length]): "" for length in range(1, len(parts))}
             modules[name] = re.sub(r"(?m)^from typing import .*", "", text)
             pending += re.findall(r"(?m)^ *from (meshproof\S+) import", text)

@@ -17,8 +17,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeVar
 
-from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
-
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.labels import OWNED as OWNED
@@ -26,12 +25,13 @@ from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
 from meshproof.kube.nodes import is_leaving, is_new, list_nodes
 from meshproof.kube.pods import explained_refusal, pull_failure, with_settings
+from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import Operation, run_agent
-from meshproof.probes.runtime.mesh import Mesh, concurrently, region_pool
+from meshproof.probes.runtime.mesh import Mesh, region_pool
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
-from meshproof.probes.runtime.polling import poll
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.workloads import client_namespace, client_role, nodes_to_enter
@@ -168,7 +168,7 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
         for namespace in namespaces(mesh.fleet, cluster.region):
             pods = cluster.items(_pods_path(namespace), labelSelector=selector)
             paths = [_pod_path(namespace, pod["metadata"]["name"]) for pod in pods]
-            concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths)
+            map_concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths, limit=IDLE_CONNECTIONS)
         if cluster.region in probe_set.created_namespaces:
             release_namespace(cluster, probe_set.namespace)
 
@@ -348,14 +348,9 @@ def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
     def transient(error: BaseException) -> bool:
         return isinstance(error, ApiError) and bool(_TRANSIENT_REFUSAL.search(error.reason))
 
-    attempts = Retrying(
-        stop=stop_after_delay(SERVICE_ACCOUNT_TIMEOUT.total_seconds()),
-        wait=wait_fixed(0.2),
-        retry=retry_if_exception(transient),
-        reraise=True,
-    )
+    create = partial(cluster.create, _pods_path(pod.namespace), manifest)
     with explained_refusal(manifest):
-        return attempts(cluster.create, _pods_path(pod.namespace), manifest)
+        return poll(create, until=lambda _: True, within=SERVICE_ACCOUNT_TIMEOUT, wait=0.2, transient=transient)
 
 
 def owned_service(pod: KubeObject, name: str, spec: KubeObject, **annotations: str) -> KubeObject:

@@ -13,7 +13,6 @@ from typing import TypeVar
 
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.facts import CloudNetworks, Policies
 from meshproof.model.fleet import Fleet
 
@@ -34,15 +33,6 @@ def raise_open_file_limit() -> None:
 def region_pool() -> ThreadPoolExecutor:
     """Return a thread pool for concurrent requests to one cluster."""
     return ThreadPoolExecutor(max_workers=MAX_CONCURRENT_EXECS, thread_name_prefix="probes")
-
-
-def concurrently(request: Callable[[T], R], items: Iterable[T]) -> list[R]:
-    """Make independent API requests, up to 16 at once, since a server may be 100 ms away.
-
-    Results and errors come in input order.
-    """
-    with ThreadPoolExecutor(max_workers=IDLE_CONNECTIONS, thread_name_prefix="requests") as pool:
-        return list(pool.map(request, items))
 
 
 class Mesh:

@@ -9,7 +9,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Fleet
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 from meshproof.probes.runtime.rbac import probe_namespace
 
 NAMESPACES = "/api/v1/namespaces"

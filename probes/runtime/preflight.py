@@ -8,15 +8,17 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.runtime.calico_api import calico_group, calico_namespace, served_groups
 from meshproof.probes.runtime.cilium_api import cilium_namespace
 from meshproof.probes.runtime.deploy import namespaces
 from meshproof.probes.runtime.errors import MissingPermissions
-from meshproof.probes.runtime.mesh import Mesh, concurrently
+from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.namespace import is_owned, read_namespace
 from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
@@ -170,7 +172,7 @@ def denied_permissions(cluster: Cluster, rules: Iterable[RbacRule]) -> list[Rbac
     asked = list(rules)
     return [
         rule
-        for rule, allowed in zip(asked, concurrently(partial(_allowed, cluster), asked), strict=True)
+        for rule, allowed in map_concurrently(partial(_allowed, cluster), asked, limit=IDLE_CONNECTIONS)
         if not allowed
     ]
 

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from meshproof.analysis.policy.selectors.label_selector import Selector, matches, parse_label_selector
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.labels import OWNED
-from meshproof.probes.runtime.mesh import concurrently
 from meshproof.probes.runtime.permissions import POD_SELECTING
 
 
@@ -49,7 +49,7 @@ def pod_selectors(cluster: Cluster, namespace: str) -> PodSelectors:
         return []
 
     selectors = {}
-    for (group, resource), objects in zip(POD_SELECTING, concurrently(list_objects, POD_SELECTING), strict=True):
+    for (group, resource), objects in map_concurrently(list_objects, POD_SELECTING):
         for item in objects:
             selector = item["spec"].get("selector")
             if not group:  # core kinds have a plain map, which selects nothing when it is empty

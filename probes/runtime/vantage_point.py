@@ -12,12 +12,12 @@ import signal
 import socket
 import subprocess
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import PurePath
 
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
 from meshproof.kube.exec import ExecResult, StdoutHandler, run_to_completion
 from meshproof.kube.retries import RequestPolicy
@@ -121,8 +121,7 @@ def connect_from_runner(targets: Iterable[tuple[str, int]], timeout: float) -> l
             return ProbeOutcome.PROHIBITED if rejected else ProbeOutcome.INCONCLUSIVE, error.strerror or ""
         return ProbeOutcome.OPEN, ""
 
-    with ThreadPoolExecutor(max_workers=64, thread_name_prefix="connect") as pool:
-        return list(pool.map(connect, targets))
+    return [result for _, result in map_concurrently(connect, targets, limit=64)]
 
 
 def command_line(vantage_point: VantagePoint, argv: list[str]) -> list[str]:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
+from meshproof.concurrency import map_concurrently
 from meshproof.provision.cloud.aws_facts import COMMANDS, GATEWAY_COMMANDS, TRANSIT_ROUTES
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import missing_extra
@@ -35,8 +35,7 @@ def query_aws(regions: Sequence[str]) -> dict[str, dict[str, list[Any]]]:
         raise ProvisionError(
             "the AWS configuration is unusable", observed=str(error), remedy="check AWS_PROFILE and ~/.aws/config"
         ) from None
-    with ThreadPoolExecutor(max_workers=len(regions), thread_name_prefix="aws") as pool:
-        return dict(zip(regions, pool.map(_query_region, clients), strict=True))
+    return {region: found for region, (_, found) in zip(regions, map_concurrently(_query_region, clients), strict=True)}
 
 
 def _query_region(client: Any) -> dict[str, list[Any]]:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
 
+from meshproof.concurrency import map_concurrently
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.steps import StepContext
 
@@ -74,5 +74,5 @@ class Az:
         Each id gets its own process. Given several --ids, az exits with 0 if only some fail, and 2.91 sporadically
         fails one with "url parameter resourceGroupName is required".
         """
-        with ThreadPoolExecutor(_PROCESSES) as pool:
-            return list(pool.map(lambda resource: self(*arguments, "--ids", resource), ids))
+        results = map_concurrently(lambda resource: self(*arguments, "--ids", resource), ids, limit=_PROCESSES)
+        return [result for _, result in results]

@@ -6,11 +6,11 @@ import json
 import os
 import signal
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
+from meshproof.concurrency import map_concurrently
 from meshproof.provision.errors import ProvisionError
 
 LISTABLE_KINDS = ("vnet", "nsg", "nic", "public-ip")
@@ -34,10 +34,7 @@ def query_azure(subscription: str = "") -> dict[str, list[Any]]:
         ProvisionError: az is missing or not logged in, permission is denied, or Azure is unreachable.
     """
     scope = ("--subscription", subscription) if subscription else ()
-    with ThreadPoolExecutor(max_workers=len(LISTABLE_KINDS), thread_name_prefix="az") as pool:
-        resources = dict(
-            zip(LISTABLE_KINDS, pool.map(lambda kind: _query(kind, "list", *scope), LISTABLE_KINDS), strict=True)
-        )
+    resources = dict(map_concurrently(lambda kind: _query(kind, "list", *scope), LISTABLE_KINDS))
     subnets = (subnet for vnet in resources["vnet"] for subnet in vnet["subnets"])
     tables = sorted({subnet["routeTable"]["id"] for subnet in subnets if subnet.get("routeTable")})
     return {**resources, "route-table": _route_tables(tables) if tables else []}

@@ -5,12 +5,11 @@ from __future__ import annotations
 import secrets
 from datetime import timedelta
 
-from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
-
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import AdmissionError, ApiError
 from meshproof.kube.pods import dry_run_pod, pull_failure, with_settings
 from meshproof.model.fleet import Fleet
+from meshproof.polling import poll
 from meshproof.provision.outages import OutageError
 
 LABEL = "meshproof/outage"
@@ -92,12 +91,12 @@ def wait_for_pods(
     def failure(pod: KubeObject) -> str:
         return _failure(pod) or pull_failure(pod, image_key)
 
-    pods = Retrying(
-        wait=wait_fixed(0.5),
-        stop=stop_after_delay(START_TIMEOUT),
-        retry=retry_if_result(lambda current: sum(map(is_running, current)) < count and not any(map(failure, current))),
-        retry_error_callback=lambda _: outage_pods(api, namespace, name),
-    )(outage_pods, api, namespace, name)
+    pods = poll(
+        lambda: outage_pods(api, namespace, name),
+        until=lambda current: sum(map(is_running, current)) >= count or any(map(failure, current)),
+        within=START_TIMEOUT,
+        wait=0.5,
+    )
     if (running := sum(map(is_running, pods))) < count:
         reasons = {failure(pod) or _waiting_for(pod) for pod in pods if not is_running(pod)}
         raise OutageError(

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from ipaddress import collapse_addresses
 from math import ceil
 from typing import ClassVar
 
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.nodes import list_nodes, supported_nodes_affinity
 from meshproof.model.facts.outage import PodTermination
@@ -157,7 +157,6 @@ def _run_nft(pods: Sequence[tuple[NftPartition, KubeObject]], script: str) -> No
             where = f"{partition.region}: node {pod['spec']['nodeName']}"
             raise OutageError("nft failed", where=where, observed=output or f"exit code {process.exit_code}")
 
-    with ThreadPoolExecutor(max_workers=64) as pool:
-        results = [pool.submit(run, *each) for each in pods]
-    for result in results:
-        result.result()
+    for _, error in map_concurrently(lambda each: run(*each), pods, limit=64, catch=Exception):
+        if error:  # only now, so that one failing node does not keep the others from healing
+            raise error

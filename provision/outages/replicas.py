@@ -8,11 +8,10 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import ClassVar
 
-from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_incrementing
-
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError
 from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.incluster import python_container
 from meshproof.provision.outages import OutageError, jobs
@@ -23,7 +22,6 @@ DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
 SCALE_DOWN_TIMEOUT = timedelta(seconds=60)
 SCALE_UP_TIMEOUT = timedelta(seconds=120)
 TIMER_ACCOUNT = "outage-timer"
-POLL_BACKOFF = wait_incrementing(start=0.1, increment=0.05, max=0.5)
 
 
 @dataclass(frozen=True)
@@ -176,23 +174,16 @@ def _wait(
     condition: Callable[[list[KubeObject]], bool],
     timeout: timedelta,
 ) -> None:
-    attempts = Retrying(
-        wait=POLL_BACKOFF,
-        stop=stop_after_delay(timeout.total_seconds()),
-        retry=retry_if_result(lambda pods: not condition(pods)),
-    )
-    try:
-        with connected(handle, OutageError) as api:
-            selector = selector_of(api, workload.path)
-            attempts(lambda: list_pods(api, workload.namespace, selector)[0])
-    except RetryError as error:
-        pods = error.last_attempt.result()
+    with connected(handle, OutageError) as api:
+        selector = selector_of(api, workload.path)
+        pods = poll(lambda: list_pods(api, workload.namespace, selector)[0], until=condition, within=timeout)
+    if not condition(pods):
         raise OutageError(
             f"the workload's pods were not {state} in time",
             where=f"{workload.region}: {workload}",
             expected=f"{state} within {timeout.total_seconds():g} s",
             observed=f"{len(pods)} pods, {sum(map(_is_ready, pods))} of them ready",
-        ) from None
+        )
 
 
 def has_stopped(pod: KubeObject) -> bool:

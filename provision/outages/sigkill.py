@@ -10,16 +10,15 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
-from tenacity import Retrying, retry_if_not_result, stop_after_delay
-
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.model.fleet import ClusterHandle
+from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.pods import TargetPods
-from meshproof.provision.outages.replicas import POLL_BACKOFF, pods_path
+from meshproof.provision.outages.replicas import pods_path
 
 EXEC_TIMEOUT = timedelta(seconds=10)
 """Applies separately to starting a shell and to running the script."""
@@ -85,14 +84,8 @@ def _has_died(handle: ClusterHandle, pod: KubeObject, container: str) -> bool:
         stopped = bool(now.get("state")) and "running" not in now["state"]
         return stopped or now.get("restartCount", 0) > status(pod).get("restartCount", 0)
 
-    attempts = Retrying(
-        wait=POLL_BACKOFF,
-        stop=stop_after_delay(EXEC_TIMEOUT.total_seconds()),
-        retry=retry_if_not_result(bool),
-        retry_error_callback=lambda _state: False,
-    )
     with connected(handle, OutageError) as api:
-        return attempts(died)
+        return poll(died, within=EXEC_TIMEOUT)
 
 
 @contextmanager

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from meshproof.concurrency import map_concurrently
 from meshproof.lab import state
 from meshproof.lab.access import ROUTER, LabAccess
 from meshproof.lab.access import environment as host_environment
@@ -147,13 +147,13 @@ class LabProvider:
         """Derive the VPC facts from the current links, routes and rules of the lab's VPC routers."""
         entry = LabAccess(_lab(fleet))
         states, gaps = [], []
-        with ThreadPoolExecutor() as pool:
-            futures = [(region.name, pool.submit(_router_state, entry, region.name)) for region in fleet.plan.regions]
-        for region, future in futures:
-            try:
-                states.append(future.result())
-            except (ProvisionError, OSError, ValueError, subprocess.SubprocessError) as error:
-                gaps.append(Gap(region, "VPC, routes and security groups", f"VPC router: {error}"))
+        failures = ProvisionError, OSError, ValueError, subprocess.SubprocessError
+        regions = [region.name for region in fleet.plan.regions]
+        for region, found in map_concurrently(lambda name: _router_state(entry, name), regions, catch=failures):
+            if isinstance(found, Exception):
+                gaps.append(Gap(region, "VPC, routes and security groups", f"VPC router: {found}"))
+            else:
+                states.append(found)
         facts = cloud_facts.networks(entry.topology.cloud, states)
         return replace(facts, gaps=(*gaps, *facts.gaps))
 

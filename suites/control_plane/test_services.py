@@ -14,7 +14,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import Plan, RegionPlan, mesh_name
 from meshproof.model.verdict import Verdict, not_tested
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.global_service import GlobalServiceScenario
 from meshproof.scenarios.pod_churn import PodChurn

@@ -7,9 +7,9 @@ from datetime import timedelta
 
 from meshproof import requirement
 from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.concurrency import map_concurrently
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Verdict
-from meshproof.probes.runtime.mesh import concurrently
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.storage.evidence import Evidence
@@ -21,7 +21,7 @@ REUSE_ATTEMPTS = 3
 @requirement("NET-POD-010")
 def test_new_pods_are_reachable_within_budget(plan: Plan, churn: PodChurn, evidence: Evidence) -> Verdict:
     budget = plan.budgets.pod_ready
-    concurrently(lambda region: start_pod(churn, region.name, budget), plan.regions)
+    map_concurrently(lambda region: start_pod(churn, region.name, budget), plan.regions)
 
     churn.save_evidence(evidence)
     return check_convergence(

@@ -1,16 +1,10 @@
 """Polling for lab tests."""
 
-from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
+from datetime import timedelta
 
-TIMEOUT_S = 60
+from meshproof.polling import poll
 
 
-def eventually(poll, predicate=bool):
-    """Return the first result of `poll` that satisfies the predicate, or the last one on timeout."""
-    attempts = Retrying(
-        retry=retry_if_result(lambda value: not predicate(value)),
-        stop=stop_after_delay(TIMEOUT_S),
-        wait=wait_fixed(0.2),
-        retry_error_callback=lambda state: state.outcome.result(),
-    )
-    return attempts(poll)
+def eventually(fetch, predicate=bool):
+    """Return the first result of `fetch` that satisfies the predicate, or the last one on timeout."""
+    return poll(fetch, until=predicate, within=timedelta(seconds=60), wait=0.2)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -18,6 +17,7 @@ from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
 from meshproof.cli.draft.policy import policy_section
 from meshproof.cli.draft.survey import K3S_ARGUMENTS, Survey
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability
@@ -84,8 +84,7 @@ def draft_environment(
     Raises:
         ProvisionError: the clusters have different CNIs, or `databases` (see `read_database`) does not select one.
     """
-    with ThreadPoolExecutor() as pool:
-        surveys = list(pool.map(partial(_survey, databases=databases), clusters))
+    surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
     _require_one_cni(surveys)
     estimate_cidrs(surveys)
     relate_dns(surveys)

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshproof.model.facts.operation import READS, Operation, OperationResult, OperationType
+from meshproof.polling import poll
 
 if TYPE_CHECKING:
     from meshproof.probes.database.interface import OperationResponse
@@ -111,13 +112,7 @@ class HistoryRecorder:
 
     def wait(self, until: Callable[[], bool], within: timedelta) -> bool:
         """Poll a condition; return False on timeout."""
-        deadline = time.monotonic() + within.total_seconds()
-        while not until():
-            remaining = deadline - time.monotonic()
-            if remaining <= 0:
-                return False
-            time.sleep(min(remaining, POLL_INTERVAL_S))
-        return True
+        return poll(until, within=within, wait=POLL_INTERVAL_S)
 
 
 COMPLETION_FIELDS = ("result", "output", "code", "message", "node", "node_region")

@@ -19,15 +19,15 @@ from meshproof.analysis.survival.downtime import exceeds_budget
 from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
 from meshproof.analysis.survival.stalls import longest_stall
 from meshproof.analysis.survival.user_data import longest_excess, spared_canaries, unavailable_ranges
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
 from meshproof.model.facts.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
-from meshproof.probes.database.concurrency import map_concurrently
+from meshproof.polling import poll
 from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseError, SessionError
-from meshproof.probes.runtime.polling import poll
 from meshproof.provision.outages import OutageRequest, Outages
 from meshproof.scenarios.survival.durations import OVERRUN, FaultDurations, takes_majority
 from meshproof.scenarios.survival.history import HistoryRecorder

@@ -29,14 +29,14 @@ from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
 from meshproof.model.fleet import DatabaseAccess, Fleet
 from meshproof.model.plan import Canary, DatabasePlan
+from meshproof.polling import poll
 from meshproof.probes.database import large_rows, small_rows, temporary
-from meshproof.probes.database.cockroachdb import console, statements
+from meshproof.probes.database.cockroachdb import console, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
 from meshproof.probes.database.cockroachdb.rebalancing import (
     METRICS_TIMEOUT,
     await_stable_placement,
     is_rebalancing,
-    poll_until,
 )
 from meshproof.probes.database.cockroachdb.release import locality_tier, parse_release
 from meshproof.probes.database.cockroachdb.statements import QueryFunction
@@ -171,7 +171,7 @@ class CockroachDB:
             )
 
         read = partial(statements.read_database_placement, query, self.database)
-        if settled(poll_until(read, settled, REPLICATION_TIMEOUT)):
+        if settled(poll(read, until=settled, within=REPLICATION_TIMEOUT, wait=rebalancing.POLL_INTERVAL)):
             return ""
         return f"the workload database is still under-replicated after {REPLICATION_TIMEOUT.total_seconds():g} s"
 
@@ -293,10 +293,11 @@ class CockroachDB:
             status = collect("links", lambda: statements.read_status(cluster), statements.ClusterStatus((), None))
             placement, waited = collect("placement", lambda: _stable_placement(query, cluster, gaps), (empty, False))
             if waited:  # the earlier counts predate the rebalancing
-                counts, _ = poll_until(
+                counts, _ = poll(
                     lambda: self._counts(cluster),
-                    lambda result: not _count_unhealthy_ranges(result[0]),
-                    METRICS_TIMEOUT,
+                    until=lambda result: not _count_unhealthy_ranges(result[0]),
+                    within=METRICS_TIMEOUT,
+                    wait=rebalancing.POLL_INTERVAL,
                 )
             nodes = collect("nodes", lambda: statements.read_nodes(cluster, _now()), empty)
             facts = replace(

@@ -11,9 +11,9 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.analysis.formation.members import PlannedMember
+from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Gap, HealthResponse, ReplicationCount
 from meshproof.model.plan import DatabasePlan
-from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.dialer import Dialer
 from meshproof.probes.database.https import HttpsResponse, https_get, probe_health
 

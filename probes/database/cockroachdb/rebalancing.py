@@ -4,14 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from datetime import timedelta
-from typing import TypeVar
-
-from tenacity import wait_fixed
 
 from meshproof.model.facts import Placement
-from meshproof.probes.runtime.polling import poll
-
-T = TypeVar("T")
+from meshproof.polling import poll
 
 POLL_INTERVAL = timedelta(seconds=3)
 REBALANCE_TIMEOUT = timedelta(minutes=1)
@@ -44,9 +39,7 @@ def await_stable_placement(read: Callable[[], Sequence[Placement]]) -> tuple[tup
         settled.update({unit.unit: unit for unit in placements if not is_rebalancing(unit)})
         return tuple(settled.get(unit.unit, unit) for unit in placements)
 
-    return poll_until(sample, lambda placements: not any(map(is_rebalancing, placements)), REBALANCE_TIMEOUT), polls > 1
-
-
-def poll_until(read: Callable[[], T], done: Callable[[T], bool], within: timedelta) -> T:
-    """Poll until `done` accepts the result or the timeout expires; return the last result."""
-    return poll(read, until=done, within=within, wait=wait_fixed(POLL_INTERVAL))
+    found = poll(
+        sample, until=lambda units: not any(map(is_rebalancing, units)), within=REBALANCE_TIMEOUT, wait=POLL_INTERVAL
+    )
+    return found, polls > 1

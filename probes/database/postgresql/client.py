@@ -10,8 +10,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from meshproof.analysis.formation.members import PlannedMember, database_of
+from meshproof.concurrency import map_concurrently
 from meshproof.probes.database import temporary
-from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.https import HttpsResponse, https_get
 from meshproof.probes.database.interface import DatabaseError, SessionError
 from meshproof.probes.database.members import MemberCache

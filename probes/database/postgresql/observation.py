@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
+from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import (
     POSTGRESQL,
     CrossRegionRead,
@@ -30,7 +31,6 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.probes.database import large_rows, small_rows
-from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.https import probe_health
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.postgresql import patroni

@@ -17,8 +17,10 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
 
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
+from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     AccessKind,
@@ -52,7 +54,7 @@ from meshproof.probes.observers.tls.handshakes import (
 )
 from meshproof.probes.runtime.agent_client import AgentRun, run_agent
 from meshproof.probes.runtime.calico_api import calico_group, calico_objects
-from meshproof.probes.runtime.mesh import Mesh, concurrently
+from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -191,7 +193,7 @@ def _observe(cluster: Cluster) -> _ClusterState:
     group = calico_group(cluster)
     names = tuple(item["metadata"]["name"] for item in remote_configurations(cluster, group))
     permissions = (*READ_PERMISSIONS, *WRITE_PERMISSIONS)
-    allowed = dict(zip(permissions, concurrently(lambda each: _is_allowed(cluster, *each), permissions), strict=True))
+    allowed = dict(map_concurrently(lambda each: _is_allowed(cluster, *each), permissions, limit=IDLE_CONNECTIONS))
     return _ClusterState(
         names=names,
         connections=read_typha_connections(cluster) if names else {},

@@ -15,9 +15,9 @@ from tenacity import wait_exponential
 from meshproof.analysis.parsers.cilium import CiliumParseError, HealthReport, ProbedNode, parse_health
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import NodeHealth
+from meshproof.polling import poll
 from meshproof.probes.observers.cilium.api import AgentPod, CliOutput, query_agents
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.polling import poll
 
 HEALTH_COMMANDS = {"clock": "date +%s", "health": "cilium-health status -o json"}
 """Ages are computed with the node's clock, so that they do not depend on the local one."""

@@ -13,7 +13,7 @@ from typing import TypeAlias
 from meshproof.analysis.parsers.cilium import ListedIdentity
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan, mesh_name
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 
 Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]
 """The output of `cilium-dbg identity list`, by the agent's region and node."""

@@ -18,10 +18,10 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
 from meshproof.model.plan import Cni, mesh_name
+from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 PART = "balance"

@@ -212,7 +212,7 @@ def encode_pcap(packets: Sequence[tuple[float, bytes]]) -> str:
     from scapy.utils import RawPcapWriter
 
     file = BytesIO()
-    writer = RawPcapWriter(file, linktype=LINKTYPE_IPV4, endianness="<", snaplen=SNAP_BYTES)  # type: ignore[arg-type]
+    writer = RawPcapWriter(file, linktype=LINKTYPE_IPV4, endianness="<", snaplen=SNAP_BYTES)
     writer.write_header(None)
     for seconds, data in packets:
         second, microsecond = divmod(round(seconds * 1e6), 1_000_000)

@@ -16,9 +16,9 @@ from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
+from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3

@@ -19,9 +19,11 @@ from meshproof.analysis.policy.judges.intent import database_pods
 from meshproof.analysis.policy.model import Engine
 from meshproof.analysis.policy.read import AGENTS
 from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import (
     Gap,
@@ -41,7 +43,7 @@ from meshproof.probes.observers.policy.remote_endpoints import read_federation, 
 from meshproof.probes.observers.policy.removal import is_temporary
 from meshproof.probes.runtime.calico_api import VERSIONS, calico_group, calico_objects, served_groups
 from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
-from meshproof.probes.runtime.mesh import Mesh, concurrently
+from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -120,7 +122,8 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
 
     served = served_groups(cluster)
     others = (each for each in OTHER_POLICIES if each[0].partition("/")[0] in served)
-    yield from chain.from_iterable(concurrently(read_built_in, (*BUILT_IN_KINDS, *others)))
+    for _, objects in map_concurrently(read_built_in, (*BUILT_IN_KINDS, *others), limit=IDLE_CONNECTIONS):
+        yield from objects
     if cni is Cni.CALICO_BGP or served.intersection(CALICO_GROUPS):
         group = calico_group(cluster)
         yield from _read_kinds(
@@ -133,8 +136,8 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
 def _read_kinds(
     cluster: Cluster, kinds: Mapping[str, str], version: str, list_kind: Callable[[str], list[KubeObject]]
 ) -> Iterator[PolicyObject]:
-    lists = concurrently(lambda plural: _list_if_served(partial(list_kind, plural)), kinds)
-    for kind, items in zip(kinds.values(), lists, strict=True):
+    lists = map_concurrently(lambda plural: _list_if_served(partial(list_kind, plural)), kinds, limit=IDLE_CONNECTIONS)
+    for kind, (_, items) in zip(kinds.values(), lists, strict=True):
         yield from (_read_object(cluster.region, item, kind, str(item.get("apiVersion") or version)) for item in items)
 
 

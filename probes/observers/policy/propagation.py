@@ -11,12 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from tenacity import wait_fixed
-
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE
+from meshproof.polling import poll
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
@@ -32,7 +32,6 @@ from meshproof.probes.observers.policy.pods import (
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
 
@@ -42,7 +41,7 @@ CONNECT_TIMEOUT = timedelta(seconds=10)
 STALLED_S = 1.0
 """A connection without an acknowledgement for this long counts as interrupted."""
 
-POLL_WAIT = wait_fixed(0.2)
+POLL_WAIT = timedelta(seconds=0.2)
 
 
 @dataclass(frozen=True)
@@ -63,17 +62,12 @@ def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_s
     ]
     usable = {matrix.region(index) for index in matrix.select(PeerKind.ROLE, DATABASE)}
     planned = [each for each in planned if each[1].pod.region in usable]
-    with ThreadPoolExecutor(max_workers=len(planned) or 1, thread_name_prefix="changes") as pool:
-        attempts = [
-            (subject, test_pod, pool.submit(attempt, mesh, probe_set, matrix, test_pod))
-            for subject, test_pod, attempt in planned
-        ]
-    for subject, test_pod, attempt in attempts:
-        try:
-            endpoint, trials = attempt.result()
-        except ProbeError as error:
-            results.append(PropagationResults(gaps=(Gap(test_pod.pod.region, subject, str(error), ("changes",)),)))
+    attempts = map_concurrently(lambda each: each[2](mesh, probe_set, matrix, each[1]), planned, catch=ProbeError)
+    for (subject, test_pod, _), result in attempts:
+        if isinstance(result, ProbeError):
+            results.append(PropagationResults(gaps=(Gap(test_pod.pod.region, subject, str(result), ("changes",)),)))
             continue
+        endpoint, trials = result
         index = len(matrix.endpoints) + sum(len(each.endpoints) for each in results)
         reindexed = (replace(trial, target=index) for trial in trials)
         results.append(PropagationResults((endpoint,), tuple(reindexed)))

@@ -15,6 +15,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.labels import OWNED
 from meshproof.model.facts import PeerKind, PolicyRemoval, ProbeOutcome
+from meshproof.polling import poll
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
 from meshproof.probes.observers.policy.node_ports import POD_NAME_LABEL
@@ -27,7 +28,6 @@ from meshproof.probes.observers.policy.pods import (
 )
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CONTROL_PORT = deploy.TCP_PORT

@@ -16,6 +16,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from meshproof.analysis.underlay.ports import PortPlan, PortProbeSpec, plan_port_probes
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.model.facts import (
@@ -339,13 +340,12 @@ def _probe_public_addresses(mesh: Mesh, inventory: Inventory, port_plan: PortPla
         ]
         return _probe_from_vantage(vantage, targets)
 
-    with ThreadPoolExecutor(max_workers=len(sources), thread_name_prefix="outside") as pool:
-        for vantage, future in [(vantage, pool.submit(probe_from, vantage)) for vantage in sources]:
-            try:
-                port_probes += future.result()
-                vantages.append(vantage.kind)
-            except ProbeError as error:
-                gaps.append(Gap("", f"connections from {vantage.name}", str(error), ("outside",)))
+    for vantage, result in map_concurrently(probe_from, sources, catch=ProbeError):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap("", f"connections from {vantage.name}", str(result), ("outside",)))
+        else:
+            port_probes += result
+            vantages.append(vantage.kind)
     return tuple(port_probes), tuple(vantages), tuple(gaps)
 
 

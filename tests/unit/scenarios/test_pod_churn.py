@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 from tenacity import wait_none
 
+from meshproof import polling
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.kube.errors import ProbeError
 from meshproof.model.verdict import Outcome
-from meshproof.probes.runtime import polling
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.scenarios import pod_churn as module
 from meshproof.scenarios.pod_churn import PodChurn

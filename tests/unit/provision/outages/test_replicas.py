@@ -43,7 +43,7 @@ class FakeApi:
 @pytest.fixture
 def api(connect, monkeypatch):
     """Connect the fake API and disable all waits."""
-    monkeypatch.setattr(outage, "POLL_BACKOFF", wait_none())
+    monkeypatch.setattr("meshproof.polling.POLL_BACKOFF", wait_none())
     monkeypatch.setattr(outage, "SCALE_DOWN_TIMEOUT", timedelta(0))
     monkeypatch.setattr(outage, "SCALE_UP_TIMEOUT", timedelta(0))
     return connect(outage, FakeApi())

@@ -9,10 +9,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.probes.database.cockroachdb import CockroachDB
-from meshproof.probes.database.concurrency import map_concurrently
 from meshproof.probes.database.members import MemberCache
 from meshproof.provision.pki import CertificateAuthority, node_certificate_sans
 from tests.topologies import aws_calico

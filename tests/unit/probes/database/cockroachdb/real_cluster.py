@@ -5,7 +5,7 @@ import subprocess
 from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
-from meshproof.probes.runtime.polling import poll
+from meshproof.polling import poll
 from meshproof.provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS
 from tests.unit.probes.database.cockroachdb.conftest import NODE_USAGES, VERIFIER, adapter, login

@@ -1,0 +1,52 @@
+"""Poll until a condition holds or a timeout expires."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from typing import TypeVar
+
+from tenacity import RetryCallState, Retrying, nap, stop_after_attempt, stop_after_delay, wait_fixed, wait_incrementing
+from tenacity.wait import wait_base
+
+T = TypeVar("T")
+
+POLL_BACKOFF = wait_incrementing(start=0.1, increment=0.05, max=0.5)
+"""Seconds between polls. Short at first, because most changes take effect immediately."""
+
+
+def poll(
+    fetch: Callable[[], T],
+    *,
+    until: Callable[[T], bool] = bool,
+    within: timedelta = timedelta.max,
+    wait: wait_base | timedelta | float | None = None,
+    min_attempts: int = 1,
+    transient: Callable[[BaseException], bool] = lambda _: False,
+    sleep: Callable[[float], None] = nap.sleep,
+) -> T:
+    """Call `fetch` until its result satisfies `until` or `within` has elapsed; return the last result in both cases.
+
+    Args:
+        fetch: reads the current state.
+        until: accepts a result.
+        within: the timeout.
+        wait: the time between calls, as seconds, a duration or a strategy of tenacity; by default `POLL_BACKOFF`.
+        min_attempts: the timeout applies only after this many calls.
+        transient: accepts the exceptions after which to go on. Others propagate, as does one of the last call.
+        sleep: waits for some seconds, and may raise to cancel.
+    """
+
+    def unfinished(state: RetryCallState) -> bool:
+        assert state.outcome is not None
+        error = state.outcome.exception()
+        return not until(state.outcome.result()) if error is None else transient(error)
+
+    attempts = Retrying(
+        wait=wait_fixed(wait) if isinstance(wait, timedelta | float | int) else wait or POLL_BACKOFF,
+        stop=stop_after_delay(within) & stop_after_attempt(min_attempts),
+        retry=unfinished,
+        sleep=sleep,
+        retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
+    )
+    return attempts(fetch)
