@@ -1,9 +1,5 @@
 """Prove that every check can fail: plant each fault in a lab, run the suites, and compare the verdicts.
 
-    python -m meshproof.lab.tools.prove [--profile NAME ...] [--fault NAME ...] [--sample N] [--labs N | --lab NAME]
-        [--narrow]
-                          [--reports DIR] [--resume [--any-code]]
-
 A fault is killed when its requirement is violated, at its `place` if it has one. Any other failing requirement outside
 `Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of
 unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
@@ -15,7 +11,6 @@ otherwise; 4 for an unknown fault, an unsuitable lab or unreadable results; 130 
 from __future__ import annotations
 
 import argparse
-import itertools
 import json
 import os
 import shutil
@@ -23,16 +18,14 @@ import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections import deque
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeAlias
 from zlib import crc32
 
 from meshproof.lab import launcher, state
@@ -42,16 +35,7 @@ from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.model import Fault, FaultError, PlantedFault
 from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.runtime.stages import Stage
-from meshproof.lab.tools.proof import (
-    ROOT,
-    Catalogues,
-    FaultTrial,
-    LabKind,
-    PreviousResults,
-    ProofRecord,
-    current_revision,
-    load_results,
-)
+from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
 from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.fleet import OutageMode
@@ -60,7 +44,9 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.scenarios.survival.experiments import experiments_for, plan_experiments
 
+ROOT = Path(__file__).resolve().parents[2]
 LAB_PREFIX, SCRATCH_PREFIX = "prove-", "meshproof-prove-"
+LAB_NAME = f"{LAB_PREFIX}{os.getpid()}"
 CONFIRM_TIMEOUT = timedelta(seconds=60)
 """Long enough for a rollout."""
 HEAL_TIMEOUT = timedelta(seconds=90)
@@ -92,7 +78,11 @@ SUITE_TIMEOUT = timedelta(minutes=10)
 NO_VERDICT = {Outcome.NOT_APPLICABLE.value, Outcome.NOT_COVERED.value, Outcome.NOT_TESTED.value}
 NOT_FAILING = NO_VERDICT | {Outcome.MET.value, Outcome.WAIVED.value}
 
-K = TypeVar("K", bound=Hashable)
+LabKind: TypeAlias = tuple[str, bool]
+"""A lab's profile, and whether it runs the database."""
+
+Faults: TypeAlias = dict[tuple[str, str], Fault]
+"""By (profile, name)."""
 
 
 @dataclass(frozen=True)
@@ -128,10 +118,10 @@ class SuiteRun:
         return sorted({each["subject"] for test in tests for each in test["findings"] if each.get("cause")})
 
     @property
-    def unchecked(self) -> tuple[str, ...]:
+    def unchecked(self) -> list[str]:
         """The requirements without a verdict or with deselected checks."""
         without_verdict = {row["id"] for row in self.rows if row["verdict"] in NO_VERDICT}
-        return tuple(sorted(without_verdict | read_deselected(self.folder) - set(self.failing)))
+        return sorted(without_verdict | read_deselected(self.folder) - set(self.failing))
 
     def describe(self, requirements: Iterable[str]) -> str:
         """Return the verdicts and reasons of these requirements as text."""
@@ -140,14 +130,13 @@ class SuiteRun:
 
 
 @contextmanager
-def temporary_lab(kind: LabKind, name: str = "") -> Iterator[str]:
+def temporary_lab(kind: LabKind, name: str = LAB_NAME) -> Iterator[str]:
     """Start a lab, yield its name once it is ready, and remove it. It also stops if this process is killed.
 
     Raises:
         ProvisionError: the lab did not start.
     """
     profile, database = kind
-    name = name or _lab_name(0)
     folder = state.claim(name)
     try:
         lab = launcher.launch(TOPOLOGIES[profile](name, database=database), folder, progress=NoProgress())
@@ -156,10 +145,6 @@ def temporary_lab(kind: LabKind, name: str = "") -> Iterator[str]:
     finally:
         if registered := state.read_lab(folder):
             state.remove(registered)
-
-
-def _lab_name(number: int | str) -> str:
-    return f"{LAB_PREFIX}{os.getpid()}-{number}"
 
 
 class TrialLab:
@@ -193,7 +178,7 @@ class TrialLab:
         self._evidence = evidence or scratch / EVIDENCE
         self._narrow = narrow
         # An interrupted trial need not clean up in a lab that is about to be removed.
-        self._outlives_run = not name.startswith(_lab_name(""))
+        self._outlives_run = name != LAB_NAME
         self._await_database()
 
     def _await_database(self) -> None:
@@ -278,25 +263,34 @@ class TrialLab:
             self._await_database()
         except FaultError as failure:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
-        failing = run.failing if run else {}
-        places = run.places(fault.requirement) if run else []
+        seconds = round(time.monotonic() - started, 2)
+        trial = FaultTrial(
+            fault.name,
+            self.profile,
+            fault.requirement,
+            fault.layer.value,
+            seconds=seconds,
+            error=error,
+            narrow=self._narrow,
+        )
+        return self._evaluate(trial, fault, run) if run else trial
+
+    def _evaluate(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
+        places = run.places(fault.requirement)
         misplaced = bool(fault.place) and places != [fault.place]
         if misplaced and places:
             print(f"{fault.name}: expected the place {fault.place}, found {'; '.join(places)}", flush=True)
-        trial = FaultTrial(
-            fault,
-            self.profile,
-            killed=failing.get(fault.requirement) == Outcome.VIOLATED.value and not misplaced,
-            verdicts=failing,
-            violated_checks=run.checks(Outcome.VIOLATED) if run else {},
-            unexpected=tuple(sorted(set(failing) - {fault.requirement} - fault.follows)),
-            layer_named=(run.report["root_cause"] or {}).get("layer") if run else None,
-            seconds=time.monotonic() - started,
-            error=error,
-            narrow=self._narrow,
-            unchecked=run.unchecked if run else (),
+        trial = replace(
+            trial,
+            killed=run.failing.get(fault.requirement) == Outcome.VIOLATED.value and not misplaced,
+            verdicts=run.failing,
+            red=run.checks(Outcome.VIOLATED),
+            unexpected=sorted(set(run.failing) - {fault.requirement} - fault.follows),
+            layer_named=(run.report["root_cause"] or {}).get("layer"),
+            not_checked=run.unchecked,
+            commit=run.report["run"]["commit"] or "",
         )
-        if run and not (trial.passed and trial.layer_correct):
+        if not (trial.passed and trial.layer_correct):
             self._save_evidence(run, fault.name, trial.unexpected or [fault.requirement])
         return trial
 
@@ -326,126 +320,48 @@ class TrialLab:
         return directory
 
 
-class Backlog(Generic[K]):
-    """Thread-safe queues of faults by kind of lab."""
-
-    def __init__(self, catalogues: Mapping[K, Sequence[Fault]]) -> None:
-        self._queues = {kind: deque(faults) for kind, faults in catalogues.items()}
-        self._labs = dict.fromkeys(catalogues, 0)
-        self._lock = threading.Lock()
-
-    def assign_lab(self) -> tuple[K, bool] | None:
-        """Assign a new lab to the kind with the most queued faults per lab.
-
-        Returns:
-            The kind and whether this is its first lab, or None if all queues are empty.
-        """
-        with self._lock:
-            waiting = [kind for kind, faults in self._queues.items() if faults]
-            if not waiting:
-                return None
-            kind = max(waiting, key=lambda name: len(self._queues[name]) / (1 + self._labs[name]))
-            self._labs[kind] += 1
-            return kind, self._labs[kind] == 1
-
-    def take(self, kind: K) -> Fault | None:
-        """Pop the next fault of a kind, or return None."""
-        with self._lock:
-            return self._queues[kind].popleft() if self._queues[kind] else None
-
-    def discard(self, kind: K) -> None:
-        """Discard the queued faults of a kind."""
-        with self._lock:
-            self._queues[kind].clear()
-
-
-def prove(catalogues: Catalogues, labs: int, reports: Path, record: ProofRecord, *, narrow: bool = False) -> None:
-    """Run every fault that has no passing trial on record, in up to `labs` temporary labs at a time.
+def prove(faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool) -> None:
+    """Try the pending faults in temporary labs, one at a time.
 
     The faults of a profile share two labs, one with and one without the database. A lab is replaced if a fault could
-    not be applied or healed. `narrow` checks only each fault's requirement and skips the baseline, so it detects
-    neither false alarms nor uncovered requirements. No lab remains when this returns or raises.
+    not be applied or healed. If it does not start or fails its baseline, its faults are not tried. `narrow` checks only
+    each fault's requirement and skips the baseline, so it detects neither false alarms nor uncovered requirements.
     """
-    by_kind: dict[LabKind, list[Fault]] = {}
-    for profile, fault in record.pending(catalogues):
-        by_kind.setdefault((profile, fault.database), []).append(fault)
-    backlog, stopping = Backlog(by_kind), threading.Event()
-    total, count = sum(map(len, by_kind.values())), itertools.count(1)
-
-    def run_trials(lab: TrialLab, kind: LabKind, *, first: bool) -> None:
-        if first and not narrow and not record.has_baseline(kind):
-            record.add_baseline(kind, lab.run_baseline())
-        while lab.reusable and (fault := backlog.take(kind)):
-            trial = lab.run_trial(fault)
-            if stopping.is_set():  # the lab was stopped during the trial
-                return
-            record.add(trial)
-            _print_progress(trial, next(count), total)
-
-    def work(number: int, scratch: Path) -> None:
-        while not stopping.is_set() and (task := backlog.assign_lab()):
-            kind, first = task
-            try:
-                with temporary_lab(kind, _lab_name(number)) as name:
-                    run_trials(TrialLab(name, scratch, reports / EVIDENCE, narrow=narrow), kind, first=first)
-            except Exception as error:  # the other labs continue; the remaining faults count as not tried
-                if not stopping.is_set():
-                    print(f"{kind[0]}: {type(error).__name__}: {error}", file=sys.stderr, flush=True)
-                backlog.discard(kind)
-
-    _remove_labs()
-    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch, ThreadPoolExecutor(labs) as pool:
-        others: list[Future[None]] = []
+    for stale in state.all_labs():  # of a run that got SIGKILL
+        if stale.state.name.startswith(LAB_PREFIX) and not stale.state.process.alive:
+            state.remove(stale)
+    queues: dict[LabKind, deque[Fault]] = {}
+    for key in record.pending:
+        queues.setdefault((key[0], faults[key].database), deque()).append(faults[key])
+    for kind, queue in queues.items():
+        needs_baseline = not narrow
         try:
-            others += (pool.submit(work, number, Path(scratch)) for number in range(1, min(labs, total)))
-            work(0, Path(scratch))
-            wait(others)
-        finally:
-            # Signals reach only this thread. The others end when their labs do.
-            stopping.set()
-            while wait(others, timeout=0.1).not_done:
-                for lab in _own_labs():
-                    state.stop(lab)
-            _remove_labs()
+            while queue:
+                with temporary_lab(kind) as name:
+                    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow)
+                    if needs_baseline:
+                        record.baseline.setdefault(lab.profile, {}).update(lab.run_baseline())
+                    needs_baseline = False
+                    _run_trials(lab, queue, record)
+        except (FaultError, ProvisionError) as error:
+            print(f"{kind[0]}: {error}", file=sys.stderr, flush=True)
 
 
-def _own_labs() -> list[state.Lab]:
-    return [lab for lab in state.all_labs() if lab.state.name.startswith(_lab_name(""))]
+def prove_on(name: str, faults: Faults, record: ProofRecord, scratch: Path) -> None:
+    """Run narrow trials on a running lab, which is left running. Raises FaultError if its state becomes unknown."""
+    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=True)
+    _run_trials(lab, deque(faults[key] for key in record.pending), record)
+    if not lab.reusable:
+        raise FaultError(f"the state of lab {name} is unknown after the last fault; take it down and start it again")
 
 
-def _remove_labs() -> None:
-    """Remove the labs of this run, and the directories that a run leaves behind if it gets SIGKILL."""
-    dead = [lab for lab in state.all_labs() if lab.state.name.startswith(LAB_PREFIX) and not lab.state.process.alive]
-    for lab in (*dead, *_own_labs()):
-        state.remove(lab)
-
-
-def prove_on(name: str, catalogues: Catalogues, reports: Path, record: ProofRecord) -> None:
-    """Run narrow trials on a running lab, which is left running.
-
-    Raises:
-        FaultError: a fault could not be applied or healed. The remaining faults count as not tried.
-    """
-    faults = [fault for _, fault in record.pending(catalogues)]
-    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
-        lab = TrialLab(name, Path(scratch), reports / EVIDENCE, narrow=True)
-        for count, fault in enumerate(faults, 1):
-            trial = lab.run_trial(fault)
-            record.add(trial)
-            _print_progress(trial, count, len(faults))
-            if not lab.reusable:
-                raise FaultError(
-                    f"the state of lab {name} is unknown after {fault.name}; take it down and start it again"
-                )
-
-
-def _print_progress(trial: FaultTrial, count: int, total: int) -> None:
-    result = "killed" if trial.killed else "SURVIVED"
-    notes = [f"false alarms: {', '.join(trial.unexpected)}"] if trial.unexpected else []
-    if trial.killed and not trial.layer_correct:
-        notes.append(f"the diagnosis names {trial.layer_named or 'no layer'}, not {trial.fault.layer.value}")
-    notes += [trial.error] if trial.error else []
-    print(f"[{count}/{total}] {trial.fault.name}: {result} in {trial.seconds:.1f} s {'; '.join(notes)}", flush=True)
+def _run_trials(lab: TrialLab, queue: deque[Fault], record: ProofRecord) -> None:
+    while queue and lab.reusable:
+        trial = lab.run_trial(queue.popleft())
+        record.add(trial)
+        misdiagnosed = trial.killed and not trial.layer_correct
+        note = f"; the diagnosis names {trial.layer_named or 'no layer'}, not {trial.layer}" if misdiagnosed else ""
+        print(f"[{len(queue)} left] {trial.name}: {trial.summary} in {trial.seconds:.1f} s{note}", flush=True)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -456,33 +372,19 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault; repeatable")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
     parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
-    parser.add_argument("--labs", type=int, default=1, metavar="N", help="labs that run at a time (default 1)")
-    parser.add_argument(
-        "--reports", type=Path, default=REPORTS, metavar="DIR", help="output directory (default reports/)"
-    )
-    parser.add_argument(
-        "--resume",
-        action="store_true",
-        help="resume from --reports: run the faults that have not passed with the current code",
-    )
-    parser.add_argument("--any-code", action="store_true", help="with --resume: accept results of other revisions")
+    parser.add_argument("--reports", type=Path, default=REPORTS, metavar="DIR", help="default: reports/")
+    parser.add_argument("--resume", action="store_true", help="keep the trials in --reports that have passed")
     parser.add_argument("--list", action="store_true", help="list the faults and exit")
     return parser
 
 
-def _available_faults(options: argparse.Namespace) -> Catalogues:
-    """Return the faults that the running lab supports, or else those of all profiles."""
-    if not options.lab:
-        return {profile: faults() for profile, faults in CATALOGUES.items()}
-    lab = LabAccess(state.find_lab(options.lab)).topology
-    return {lab.profile: supported_faults(lab)}
-
-
-def _select_faults(available: Catalogues, options: argparse.Namespace) -> dict[str, list[Fault]]:
-    """Return the selected faults by profile. Raise ValueError for an unknown name."""
-    selected = [
-        (profile, fault) for profile in dict.fromkeys(options.profile or available) for fault in available[profile]
-    ]
+def _select_faults(options: argparse.Namespace) -> Faults:
+    """Return the selected faults of the running lab or of the profiles. Raises ValueError for an unknown name."""
+    if options.lab:
+        lab = LabAccess(state.find_lab(options.lab)).topology
+        selected = [(lab.profile, fault) for fault in supported_faults(lab)]
+    else:
+        selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
     if options.fault:
         if unknown := sorted(set(options.fault) - {fault.name for _, fault in selected}):
             hint = f"--lab {options.lab} --list" if options.lab else "--list"
@@ -490,10 +392,7 @@ def _select_faults(available: Catalogues, options: argparse.Namespace) -> dict[s
         selected = [(profile, fault) for profile, fault in selected if fault.name in options.fault]
     if options.sample and options.sample < len(selected):
         selected = [selected[i * len(selected) // options.sample] for i in range(options.sample)]
-    catalogues: dict[str, list[Fault]] = {}
-    for profile, fault in selected:
-        catalogues.setdefault(profile, []).append(fault)
-    return catalogues
+    return {(profile, fault.name): fault for profile, fault in selected}
 
 
 def _interrupt(*_: object) -> None:
@@ -508,69 +407,41 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     options.narrow |= bool(options.lab)
     try:
-        available = _available_faults(options)
-        catalogues = _select_faults(available, options)
+        faults = _select_faults(options)
+        record = ProofRecord(options.reports, list(faults))
+        if options.resume:
+            record.resume(narrow=options.narrow)
     except (ProvisionError, ValueError) as error:
         print(error, file=sys.stderr)
         return 4
     if options.list:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # exit quietly when piped to `head`
-        for profile, faults in catalogues.items():
-            for fault in faults:
-                print(f"{profile:14} {fault.name:32} {fault.requirement:15} {fault.summary}")
+        for (profile, name), fault in faults.items():
+            print(f"{profile:14} {name:32} {fault.requirement:15} {fault.summary}")
         return 0
     for number in STOP_SIGNALS:
         signal.signal(number, _interrupt)  # also SIGINT, which background jobs inherit as ignored
+    if not options.resume:
+        shutil.rmtree(options.reports / EVIDENCE, ignore_errors=True)
     options.reports.mkdir(parents=True, exist_ok=True)
+    record.write()
+    page = options.reports / "proof.md"
     try:
-        record = _open_record(available, catalogues, options)
-    except ValueError as error:
-        print(error, file=sys.stderr)
-        return 4
-    try:
-        if options.lab:
-            prove_on(options.lab, catalogues, options.reports, record)
-        else:
-            prove(catalogues, max(1, options.labs), options.reports, record, narrow=options.narrow)
+        with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
+            if options.lab:
+                prove_on(options.lab, faults, record, Path(scratch))
+            else:
+                prove(faults, record, Path(scratch), narrow=options.narrow)
     except FaultError as error:
         print(error, file=sys.stderr)
         return 1
     except KeyboardInterrupt:
-        print(
-            f"interrupted; partial results are in {options.reports / 'proof.md'}. Continue with --resume",
-            file=sys.stderr,
-        )
+        print(f"interrupted; partial results are in {page}. Continue with --resume", file=sys.stderr)
         return 130
-    record.write()
-    trials, data = record.trials, record.data
-    passed = all(trial.passed for trial in trials)
-    print(
-        f"{len(trials)} faults, kill rate {data['kill_rate']:.0%}, {data['false_alarms']} false alarms, "
-        f"correct layer for {data['layers_right']:.0%}, {data['seconds']} s: {options.reports / 'proof.md'}"
-    )
-    # A narrow run has too few violations for root cause analysis.
-    diagnosed = options.narrow or data["layers_right"] >= MIN_LAYER_ACCURACY
-    return 0 if passed and diagnosed else 1
-
-
-def _open_record(available: Catalogues, catalogues: Catalogues, options: argparse.Namespace) -> ProofRecord:
-    """Return a new or resumed record. Raise ValueError if the previous results are malformed."""
-    revision, previous = current_revision(), PreviousResults()
-    if options.resume:
-        previous = load_results(
-            options.reports, available, None if options.any_code else revision.code, narrow=options.narrow
-        )
-        selected = {(profile, fault.name) for profile, faults in catalogues.items() for fault in faults}
-        known = selected | previous.trials.keys()  # keep the results of faults that are not selected now
-        catalogues = {
-            profile: [fault for fault in faults if (profile, fault.name) in known]
-            for profile, faults in available.items()
-        }
-    else:
-        shutil.rmtree(options.reports / EVIDENCE, ignore_errors=True)
-    record = ProofRecord(options.reports, catalogues, revision, previous)
-    record.write()
-    return record
+    data = record.write()
+    print(f"{summarize(data)}: {page}")
+    diagnosed = options.narrow or data["layers_right"] >= MIN_LAYER_ACCURACY  # a narrow run has too few violations
+    return 0 if diagnosed and not record.pending else 1
 
 
 if __name__ == "__main__":

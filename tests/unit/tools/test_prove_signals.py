@@ -46,14 +46,14 @@ sys.exit(prove.main())
 """
 
 
-def interrupt(directory: Path, number: int, trials: int, *arguments: str) -> tuple[str, list[Process]]:
-    """Send a signal once `trials` trials are running. Return the output, and the processes that ran then."""
+def interrupt(directory: Path, number: int, *arguments: str) -> tuple[str, list[Process]]:
+    """Send a signal once a trial is running. Return the output, and the processes that ran then."""
     temporary = directory / "tmp"
     temporary.mkdir()
     argv = [sys.executable, "-c", DRIVER, "--reports", str(directory / "reports"), "--narrow", *arguments]
     environment = os.environ | {"MESHPROOF_HOME": str(directory / "home"), "TMPDIR": str(temporary)}
     with subprocess.Popen(argv, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True) as run:
-        pids = {pid for _ in range(trials) for pid in run.stdout.readline().split()}
+        pids = set(run.stdout.readline().split())
         pids.update(*(file.read_text().split() for file in Path(f"/proc/{run.pid}/task").glob("*/children")))
         processes = [Process.of(int(pid)) for pid in pids]
         run.send_signal(number)
@@ -67,17 +67,17 @@ def labs(directory: Path) -> list[str]:
     return [path.name for path in (directory / "home/labs").iterdir() if path.is_dir()]
 
 
-@pytest.mark.parametrize(("number", "count"), [(signal.SIGTERM, 1), (signal.SIGINT, 2)])
-def test_removes_its_labs(tmp_path, number, count):
-    _, processes = interrupt(tmp_path, number, count, "--labs", str(count))
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_removes_its_lab(tmp_path, number):
+    _, processes = interrupt(tmp_path, number)
 
-    assert len(processes) == 3 * count
+    assert len(processes) == 3
     wait_for(lambda: not any(process.alive for process in processes), HEAL_TIMEOUT, "SIGKILL to take effect")
     assert not labs(tmp_path)
 
 
 def test_heals_and_keeps_a_named_lab(tmp_path):
-    output, _ = interrupt(tmp_path, signal.SIGTERM, 1, "--lab", "mine")
+    output, _ = interrupt(tmp_path, signal.SIGTERM, "--lab", "mine")
 
     assert output == "healed\n"
     assert labs(tmp_path) == ["mine"]
