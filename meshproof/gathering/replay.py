@@ -49,7 +49,7 @@ class Recording:
 
     def open(self, run: Run, progress: Progress) -> Fleet:
         """Copy the recorded facts into the run folder, where the fact cache reads them."""
-        files = (path for pattern in RECORDED for path in self._folder.glob(f"facts/{pattern}"))
+        files = _recorded_files(self._folder / "facts")
         write_files({run.facts / path.name: path.read_bytes() for path in files})
         return self._fleet
 
@@ -77,14 +77,17 @@ def record(run: Run, fleet: Fleet, folder: Path) -> None:
     )
     write_text(folder / "fleet.json", to_json(sanitized))
     (folder / "facts").mkdir(exist_ok=True)
-    for pattern in RECORDED:
-        for stale in (folder / "facts").glob(pattern):  # stale files would mask families missing from this run
-            stale.unlink()
-        for facts in run.facts.glob(pattern):
-            if facts.suffix == ".json":
-                write_text(folder / "facts" / f"{facts.name}.gz", facts.read_text("utf-8"), verbatim=True)
-            else:
-                shutil.copy(facts, folder / "facts" / facts.name)
+    for stale in _recorded_files(folder / "facts"):  # they would mask families missing from this run
+        stale.unlink()
+    for facts in _recorded_files(run.facts):
+        if facts.suffix == ".json":
+            write_text(folder / "facts" / f"{facts.name}.gz", facts.read_text("utf-8"), verbatim=True)
+        else:
+            shutil.copy(facts, folder / "facts" / facts.name)
+
+
+def _recorded_files(facts: Path) -> list[Path]:
+    return [path for pattern in RECORDED for path in facts.glob(pattern)]
 
 
 def write_run_manifest(folder: Path, run: Run, source: Source) -> None:
