@@ -8,7 +8,7 @@ from collections.abc import Collection, Hashable, Iterable
 from typing import TypeAlias, TypeVar
 
 from meshproof.model.plan import Plan
-from meshproof.model.subjects import ClusterRef, NodeRef, RegionRef, Subject
+from meshproof.model.subjects import ClusterRef, NodeRef, PodRef, RegionRef, Subject
 from meshproof.model.verdict import Finding
 
 NodeKey: TypeAlias = tuple[str, str]
@@ -41,13 +41,16 @@ def format_list(items: Iterable[object], limit: int = 3) -> Subject:
     return Subject(" and ".join(filter(None, [", ".join(texts[:-1]), *texts[-1:]])), *values)
 
 
-def describe_members(members: Collection[NodeKey], population: Iterable[NodeKey], noun: str) -> Subject:
+def describe_members(
+    members: Collection[NodeKey], population: Iterable[NodeKey], noun: str, ref: type[NodeRef | PodRef] = NodeRef
+) -> Subject:
     """Summarize a set of nodes or pods: "all 4 pods of us-east-1", "all pods but X", or their names.
 
     Args:
-        members: the node of each member.
+        members: (region, name) of each member.
         population: the full set of which the members are a subset.
         noun: a plural noun, such as "pods".
+        ref: the kind of the members.
     """
     by_region: defaultdict[str, set[str]] = defaultdict(set)
     for region, name in population:
@@ -57,12 +60,12 @@ def describe_members(members: Collection[NodeKey], population: Iterable[NodeKey]
         selected[region].add(name)
     full_regions = {region for region, names in selected.items() if len(names) > 1 and names == by_region[region]}
     parts = [f"all {len(selected[region])} {noun} of " + RegionRef(region) for region in sorted(full_regions)]
-    names = [NodeRef(*member) for member in sorted(set(members)) if member[0] not in full_regions]
+    names = [ref(*member) for member in sorted(set(members)) if member[0] not in full_regions]
     if len(full_regions) > 1 and full_regions == {region for region, names in by_region.items() if names}:
         return Subject(f"all {len(members)} {noun}", *parts)
-    others = [(region, name) for region in sorted(by_region) for name in sorted(by_region[region] - selected[region])]
+    others = [ref(each, name) for each in sorted(by_region) for name in sorted(by_region[each] - selected[each])]
     if 0 < len(others) <= MAX_EXCEPTIONS < len(members):
-        return Subject(f"all {noun} but {format_list(map(qualify_name, others))}", *parts, *names)
+        return Subject(f"all {noun} but {format_list(others)}", *parts, *names)
     return format_list([*parts, *([format_list(names)] if names else [])])
 
 

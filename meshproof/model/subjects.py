@@ -11,7 +11,6 @@ the places; an f-string keeps only the text:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Self
 
@@ -41,8 +40,13 @@ class Subject(str):
     def __new__(cls, text: str, *about: object) -> Self:
         """Collect the places of `about`; values other than places and subjects have none."""
         subject = str.__new__(cls, text)
-        parts = [Location((each,)) if isinstance(each, Place) else locate(each) for each in about]
-        subject.location = Location(_union(part.places for part in parts), _union(part.targets for part in parts))
+        places: list[Place] = []
+        targets: list[Place] = []
+        for each in about:
+            location = Location((each,)) if isinstance(each, Place) else locate(each)
+            places += location.places
+            targets += location.targets
+        subject.location = Location(tuple(dict.fromkeys(places)), tuple(dict.fromkeys(targets)))
         return subject
 
     def __add__(self, other: str) -> Subject:
@@ -102,7 +106,3 @@ class PathRef(Subject):
 def locate(subject: object) -> Location:
     """Return the location of a subject. Plain text has no places, and so can concern any."""
     return subject.location if isinstance(subject, Subject) else Location()
-
-
-def _union(groups: Iterable[tuple[Place, ...]]) -> tuple[Place, ...]:
-    return tuple(dict.fromkeys(place for group in groups for place in group))

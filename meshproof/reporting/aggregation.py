@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from meshproof.analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.subjects import Place
 from meshproof.model.verdict import UNOBSERVED, Outcome, worst_outcome
 from meshproof.reporting.model import count_verdicts
 from meshproof.reporting.results import CheckResult
@@ -106,7 +107,7 @@ def aggregate_results(
     narrowed: bool,
     problem: str | None = None,
     deselected: Sequence[SelectedCheck] = (),
-    nodes: Collection[str] = (),
+    nodes: Collection[Place] = (),
 ) -> RunResults:
     """Combine the selected checks and their results into one result per requirement.
 
@@ -119,7 +120,7 @@ def aggregate_results(
         narrowed: the command line selected only some of the checks.
         problem: the environment setup or teardown error.
         deselected: the checks that the command line excluded.
-        nodes: the names of the nodes that are not route reflectors.
+        nodes: the nodes that are not route reflectors.
     """
     phases_by_check: dict[str, list[CheckResult]] = {}
     for phase in phase_results:
@@ -144,9 +145,8 @@ def aggregate_results(
         else _unselected_row(each, fleet, narrowed=narrowed)
         for each in catalogue.requirements
     ]
-    regions = [region.name for region in fleet.plan.regions] if fleet else []
-    violated = [_as_violation(row, regions, nodes) for row in rows if row.verdict is Outcome.VIOLATED]
-    return RunResults(tuple(_with_causes(row, violated, regions, nodes) for row in rows), find_root_cause(violated))
+    violated = [_as_violation(row, nodes) for row in rows if row.verdict is Outcome.VIOLATED]
+    return RunResults(tuple(_with_causes(row, violated, nodes) for row in rows), find_root_cause(violated))
 
 
 def _merge_phases(
@@ -189,17 +189,15 @@ def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable
     return verdict.observed if verdict and verdict.outcome is Outcome.NOT_APPLICABLE else ""
 
 
-def _as_violation(row: RequirementResult, regions: Sequence[str], nodes: Collection[str]) -> Violation:
+def _as_violation(row: RequirementResult, nodes: Collection[Place]) -> Violation:
     deciding_check = row.deciding_check
     if deciding_check is None:
         return Violation(row.requirement)
-    return locate_violation(row.requirement, deciding_check.layer, deciding_check.subjects, regions, nodes)
+    return locate_violation(row.requirement, deciding_check.layer, deciding_check.locations, nodes)
 
 
-def _with_causes(
-    row: RequirementResult, violated: Sequence[Violation], regions: Sequence[str], nodes: Collection[str]
-) -> RequirementResult:
+def _with_causes(row: RequirementResult, violated: Sequence[Violation], nodes: Collection[Place]) -> RequirementResult:
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) or row.unobserved or row.reason == NOT_RUN:
         return row
-    causes = find_causes(_as_violation(row, regions, nodes), violated)
+    causes = find_causes(_as_violation(row, nodes), violated)
     return replace(row, follows_from=causes)

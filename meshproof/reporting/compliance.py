@@ -26,6 +26,7 @@ from meshproof.model.facts import (
     PathPerformance,
 )
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
+from meshproof.model.subjects import Location
 from meshproof.model.verdict import Outcome
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import RequirementResult
@@ -87,7 +88,8 @@ class Report:
         check = row.deciding_check
         if not (self.fleet and check and row.verdict is Outcome.VIOLATED):
             return ""
-        return confirm_command(row.requirement.confirm, next(iter(check.subjects), ""), self.fleet, self._inventory)
+        location = next(iter(check.locations), Location())
+        return confirm_command(row.requirement.confirm, location, self.fleet, self._inventory)
 
     @cached_property
     def probe_bytes(self) -> int:

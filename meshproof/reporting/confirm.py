@@ -2,36 +2,34 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from meshproof.analysis.diagnosis.root_cause import regions_named
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.model.facts import Inventory, Node
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Cni, Plan
+from meshproof.model.subjects import Location, Place
 
 _AGENTS = {"calico": ("calico-node", "calico-node"), "cilium": ("cilium", "cilium-agent")}
 """By placeholder, the k8s-app label and the container of the CNI's agent."""
 
 _ICMP_HEADERS = 28
-_WORD = re.compile(r"[\w.-]*\w")
 
 
-def confirm_command(templates: Sequence[str], subject: str, fleet: Fleet, inventory: Inventory) -> str:
+def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, inventory: Inventory) -> str:
     """Return the first template whose placeholders are all known, filled in and shell-quoted; "" if there is none.
 
-    `subject` is a `Finding.subject`. If it names no cluster, there is one line for each.
+    The command is for the first place of `location`. If it has none, there is one line for each cluster.
     """
-    source, _, target = subject.partition(" -> ")
-    peers = (node for region in _regions(target, fleet.plan) if (node := _node(target, region, fleet.plan, inventory)))
-    peer = next(peers, None)
+    regions = [region.name for region in fleet.plan.regions]
+    places, targets = ([each for each in end if each.region in regions] for end in (location.places, location.targets))
+    peer = _node(targets[0], fleet.plan, inventory) if targets else None
     lines = []
-    for region in _regions(source, fleet.plan)[:1] or [region.name for region in fleet.plan.regions]:
-        node = _node(source, region, fleet.plan, inventory)
-        values = {name: shlex.join(words) for name, words in _placeholders(fleet, inventory, region, node, peer)}
+    for place in places[:1] or map(Place, regions):
+        node = _node(place, fleet.plan, inventory)
+        values = {name: shlex.join(words) for name, words in _placeholders(fleet, inventory, place.region, node, peer)}
         lines.append(_fill(templates, values))
     return "\n".join(filter(None, lines))
 
@@ -43,21 +41,13 @@ def _fill(templates: Sequence[str], values: dict[str, str]) -> str:
     return ""
 
 
-def _regions(text: str, plan: Plan) -> list[str]:
-    """Return the regions that the text names, in order of appearance."""
-    named = regions_named([text.partition(" but ")[0]], [region.name for region in plan.regions])
-    return sorted(named, key=lambda name: (text.index(name), -len(name)))
-
-
-def _node(text: str, region: str, plan: Plan, inventory: Inventory) -> Node | None:
-    """Return the first node that the text names, directly or by a pod; otherwise prefer a route reflector."""
-    included, _, excluded = (_WORD.findall(part) for part in text.partition(" but "))
-    nodes = {node.name: node for node in inventory.nodes if node.region == region and node.name not in excluded}
-    hosts = {pod.name: pod.node for pod in inventory.pods if pod.region == region}
-    for word in included:
-        if node := nodes.get(hosts.get(word) or word):
-            return node
-    return max(nodes.values(), key=lambda node: is_reflector(plan.region(region), node), default=None)
+def _node(place: Place, plan: Plan, inventory: Inventory) -> Node | None:
+    """Return the place's node, or that of its pod; otherwise prefer a route reflector of its region."""
+    nodes = {node.name: node for node in inventory.nodes if node.region == place.region}
+    hosts = {pod.name: pod.node for pod in inventory.pods if pod.region == place.region}
+    if node := nodes.get(hosts.get(place.pod) or place.node):
+        return node
+    return max(nodes.values(), key=lambda node: is_reflector(plan.region(place.region), node), default=None)
 
 
 def _kubectl(fleet: Fleet, region: str) -> list[str]:

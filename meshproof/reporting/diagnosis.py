@@ -18,6 +18,7 @@ from meshproof.model.facts import (
     Routing,
 )
 from meshproof.model.fleet import Fleet
+from meshproof.model.subjects import Place
 from meshproof.reporting.aggregation import RunResults
 from meshproof.storage.facts import facts_file, read_facts
 from meshproof.storage.run_folder import Run
@@ -32,12 +33,13 @@ def contradictions_of(run: Run, fleet: Fleet | None) -> tuple[Contradiction, ...
     return (*_path_contradictions(run, fleet), *_policy_contradictions(run, fleet))
 
 
-def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[str]:
-    """Return the names of the nodes that are not route reflectors; empty if the run has no inventory."""
+def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[Place]:
+    """Return the nodes that are not route reflectors; empty if the run has no inventory."""
     if fleet is None:
         return frozenset()
     nodes = planned_nodes(fleet.plan, _read(run, "inventory", Inventory((), (), ())))
-    return frozenset(node.name for node in nodes if not is_reflector(fleet.plan.region(node.region), node))
+    leaves = (node for node in nodes if not is_reflector(fleet.plan.region(node.region), node))
+    return frozenset(Place(node.region, node.name) for node in leaves)
 
 
 def _path_contradictions(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Waiver
+from meshproof.model.subjects import Location
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.storage.evidence import EvidenceRecord
 
@@ -21,6 +22,7 @@ class CheckResult:
         reason: the observed state or the error.
         expected: the required state; "" if the check produced no verdict.
         subjects: the distinct subjects of the findings.
+        locations: the distinct locations of those subjects.
         layer: the layer assigned by the judge; None means that of the requirement.
         opt_in: not tested only because an optional feature is off.
         needs_all_outages: that feature is `--outages all`.
@@ -42,6 +44,7 @@ class CheckResult:
     evidence: tuple[EvidenceRecord, ...] = ()
     remedy: str = ""
     subjects: tuple[str, ...] = ()
+    locations: tuple[Location, ...] = ()
     layer: Layer | None = None
     opt_in: bool = False
     needs_all_outages: bool = False

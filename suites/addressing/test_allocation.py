@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 from itertools import combinations
 
-from meshproof import requirement
+from meshproof import ClusterRef, RegionRef, requirement
 from meshproof.analysis.dns.zones import cluster_domain_of
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
@@ -50,7 +50,7 @@ def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdic
         measured=format_groups((vpc.region, vpc.cidr) for vpc in networks.networks),
         violations=[
             Finding(
-                f"the VPCs of {region} and {other}",
+                "the VPCs of " + RegionRef(region) + " and " + RegionRef(other),
                 "disjoint CIDRs",
                 f"{cidr} and {nested} overlap",
                 "VPC peering cannot route between overlapping CIDRs",
@@ -69,7 +69,7 @@ def test_subnets_are_in_vpc_cidr(plan: Plan, networks: CloudNetworks) -> Verdict
     warnings: list[str] = []
     examined = 0
     for region, vpc in _select_vpcs(plan, networks):
-        vpc_name = f"the VPC of {vpc.region}"
+        vpc_name = "the VPC of " + RegionRef(vpc.region)
         violations += (
             Finding(vpc_name, str(cidr), format_list(vpc.cidrs)) for cidr in region.networks if cidr not in vpc.cidrs
         )
@@ -81,7 +81,7 @@ def test_subnets_are_in_vpc_cidr(plan: Plan, networks: CloudNetworks) -> Verdict
         for subnet in vpc.subnets:
             examined += 1
             if not covers(vpc.cidrs, subnet):
-                subject = f"subnet {subnet} of {vpc.region}"
+                subject = f"subnet {subnet} of " + RegionRef(vpc.region)
                 violations.append(
                     Finding(subject, f"inside {format_list(vpc.cidrs)}", f"outside {format_list(vpc.cidrs)}")
                 )
@@ -120,7 +120,10 @@ def test_pod_cidrs_do_not_overlap(plan: Plan, addressing: Addressing) -> Verdict
         measured=format_groups((pool.region, pool.cidr) for pool in pools),
         violations=[
             Finding(
-                f"pool {pool.name} of {pool.region} and pool {other.name} of {other.region}",
+                f"pool {pool.name} of "
+                + RegionRef(pool.region)
+                + f" and pool {other.name} of "
+                + RegionRef(other.region),
                 "disjoint CIDRs",
                 f"{pool.cidr} and {other.cidr} overlap",
                 "both clusters can allocate the same pod IP",
@@ -137,7 +140,7 @@ def test_routed_service_cidrs_do_not_overlap(plan: Plan, configuration: MeshConf
     """Verify that routed service CIDRs are disjoint, and that DNS does not rely on unrouted ones (NET-ADDR-004)."""
     pairs = [
         Finding(
-            f"the service CIDRs of {region} and {other}",
+            "the service CIDRs of " + RegionRef(region) + " and " + RegionRef(other),
             "disjoint CIDRs",
             f"{cidr} and {nested} overlap",
             "the same ClusterIP can refer to two Services",
@@ -180,7 +183,7 @@ def test_all_cidrs_are_disjoint(plan: Plan, addressing: Addressing, configuratio
             continue
         violations.append(
             Finding(
-                f"the {kind} of {region} and the {other_kind} of {other}",
+                f"the {kind} of " + RegionRef(region) + f" and the {other_kind} of " + RegionRef(other),
                 "disjoint CIDRs",
                 f"{cidr} and {nested} overlap",
             )
@@ -188,7 +191,7 @@ def test_all_cidrs_are_disjoint(plan: Plan, addressing: Addressing, configuratio
     # Clusters may share a LoadBalancer pool, and layer 2 announcement needs one inside the node subnet.
     violations += (
         Finding(
-            f"LoadBalancer pool {pool.name} of {pool.region} and the {kind} of {region}",
+            f"LoadBalancer pool {pool.name} of " + RegionRef(pool.region) + f" and the {kind} of " + RegionRef(region),
             "disjoint CIDRs",
             f"{pool.cidr} and {cidr} overlap",
         )
@@ -226,7 +229,7 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory) -> Verdict:
         measured=format_groups((pod.region, address) for pod, address in pods),
         violations=[
             Finding(
-                f"pod {pod.namespace}/{pod.name} in {pod.region}, on {pod.node}",
+                f"pod {pod.namespace}/{pod.name} in " + RegionRef(pod.region) + f", on {pod.node}",
                 f"an IP address in {format_list(cidrs[pod.region])}",
                 str(address),
                 _describe_containing_cidr(plan, IPv4Network(address))
@@ -248,7 +251,7 @@ def test_cluster_ips_are_in_service_cidr(plan: Plan, inventory: Inventory) -> Ve
         local = [service for service in services if service.region == region.name]
         violations += [
             Finding(
-                f"service {service.namespace}/{service.name} in {region.name}",
+                f"service {service.namespace}/{service.name} in " + RegionRef(region.name),
                 f"a ClusterIP in {region.service_cidr}",
                 str(service.cluster_ip),
             )
@@ -261,7 +264,7 @@ def test_cluster_ips_are_in_service_cidr(plan: Plan, inventory: Inventory) -> Ve
         if local and region.dns_address not in candidates:
             violations.append(
                 Finding(
-                    f"service {'/'.join(DNS_SERVICE)} in {region.name}",
+                    f"service {'/'.join(DNS_SERVICE)} in " + RegionRef(region.name),
                     f"the planned ClusterIP {region.dns_address}",
                     str(dns[0]) if dns else "Service not found",
                     "DNS servers of the other clusters forward to the planned address",
@@ -292,7 +295,7 @@ def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdic
         measured=format_groups((node.region, node.internal_ip) for node in nodes),
         violations=[
             Finding(
-                f"node {qualify_name((node.region, node.name))}",
+                "node " + qualify_name((node.region, node.name)),
                 f"an InternalIP in {format_list(cidrs[node.region])}",
                 str(node.internal_ip or "no InternalIP"),
                 _describe_containing_cidr(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
@@ -316,7 +319,7 @@ def test_blocks_are_in_pod_cidr(plan: Plan, addressing: Addressing) -> Verdict:
         measured=format_groups((block.region, block.cidr) for block in blocks),
         violations=[
             Finding(
-                f"block {block.cidr} of {_block_owner(block)}",
+                f"block {block.cidr} of " + _block_owner(block),
                 f"inside {format_list(cidrs[block.region])}",
                 _describe_containing_cidr(plan, block.cidr) or "outside all planned CIDRs",
                 "the IP pool for a remote CIDR is not disabled"
@@ -370,13 +373,17 @@ def test_blocks_have_the_planned_size(plan: Plan, addressing: Addressing) -> Ver
         measured=format_groups((block.region, f"/{block.cidr.prefixlen}") for block in blocks),
         violations=[
             *(
-                Finding(f"pool {pool.name} of {pool.region}", f"blocks of /{sizes[pool.region]}", f"/{pool.block_size}")
+                Finding(
+                    f"pool {pool.name} of " + RegionRef(pool.region),
+                    f"blocks of /{sizes[pool.region]}",
+                    f"/{pool.block_size}",
+                )
                 for pool in _enabled_pools(plan, addressing)
                 if pool.block_size not in valid[pool.region] and pool.cidr not in additional
             ),
             *(
                 Finding(
-                    f"block {block.cidr} of {_block_owner(block)}",
+                    f"block {block.cidr} of " + _block_owner(block),
                     f"a /{sizes[block.region]}",
                     f"a /{block.cidr.prefixlen}",
                 )
@@ -421,10 +428,10 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
         nodes = [node for node in inventory.nodes if node.region == region.name]
         if nodes and len(nodes) not in region.node_counts:
             violations.append(
-                Finding(region.name, _planned_nodes(region), f"{pluralize(len(nodes), 'node')} registered")
+                Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(len(nodes), 'node')} registered")
             )
         violations += [
-            Finding(f"node {qualify_name((node.region, node.name))}", "Ready", "not Ready")
+            Finding("node " + qualify_name((node.region, node.name)), "Ready", "not Ready")
             for node in nodes
             if not node.ready
         ]
@@ -448,7 +455,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
 def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:
     return [
         Finding(
-            f"node {qualify_name((each.node.region, each.node.name))}",
+            "node " + qualify_name((each.node.region, each.node.name)),
             "to be verified",
             f"runs a database pod, but is excluded ({each.reason})",
         )
@@ -490,7 +497,7 @@ def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[
     service_cidrs = {region.name: region.service_cidr for region in plan.regions}
     return [
         Finding(
-            f"cluster {forward.region}: DNS zone {forward.zone}",
+            ClusterRef(forward.region) + f": DNS zone {forward.zone}",
             "a target that is reachable across clusters, such as a NodePort",
             f"forwarded to {address}:{port}, in the service CIDR of {format_list(sorted(remotes))}",
             "service CIDRs are not routed, so a ClusterIP is unreachable from other clusters",
@@ -514,7 +521,7 @@ def _describe_containing_cidr(plan: Plan, prefix: IPv4Network) -> str | None:
 
 
 def _block_owner(block: IpamBlock) -> str:
-    return f"{block.region}, owned by {block.node or 'no node'}"
+    return RegionRef(block.region) + f", owned by {block.node or 'no node'}"
 
 
 def _vpc_gaps(plan: Plan, networks: CloudNetworks) -> list[Finding]:

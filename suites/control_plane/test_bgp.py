@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 
-from meshproof import requirement
+from meshproof import PathRef, requirement
 from meshproof.analysis.routing.bgp import (
     describe_state,
     down_cause,
@@ -48,7 +48,7 @@ def test_all_sessions_are_established(plan: Plan, inventory: Inventory, routing:
         what="BGP sessions",
         measured=format_counts((session.region for session in sessions if session.established), "Established in"),
         violations=[
-            Finding(f"{describe_nodes(affected, inventory)} -> {peer}", "an Established session", state, cause)
+            Finding(PathRef(describe_nodes(affected, inventory), peer), "an Established session", state, cause)
             for (peer, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1]))
         ],
         gaps=[
@@ -90,7 +90,7 @@ def test_sessions_are_with_declared_peers(
         if not declared:
             peer_name = qualify_name((peer.region, peer.name)) if peer else "not a mesh node"
             undeclared.append(
-                ((node.region, node.name), (f"{session.peer_address} ({peer_name})", describe_state(session)))
+                ((node.region, node.name), (f"{session.peer_address} (" + peer_name + ")", describe_state(session)))
             )
     observed = {(session.region, session.node) for session in sessions}
     unauthenticated: Counter[str] = Counter(
@@ -103,7 +103,7 @@ def test_sessions_are_with_declared_peers(
         measured=format_groups((session.region, session.peer_address) for session in sessions),
         violations=[
             Finding(
-                f"{describe_nodes(affected, inventory)} -> {peer}",
+                PathRef(describe_nodes(affected, inventory), peer),
                 "only sessions that a BGPPeer declares",
                 f"undeclared session: {state}",
                 "the session was added to BIRD manually, or its BGPPeer was deleted",

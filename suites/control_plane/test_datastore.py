@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from meshproof import requirement
+from meshproof import ClusterRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -20,7 +20,7 @@ from meshproof.model.facts import (
     Inventory,
     Node,
 )
-from meshproof.model.facts.findings import gap_findings
+from meshproof.model.facts.findings import describe_config, gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
@@ -64,7 +64,7 @@ def test_datastores_hold_local_state(plan: Plan, federation: Federation) -> Verd
         if not entries[region.name][local_name]:
             violations.append(
                 Finding(
-                    f"datastore of {region.name}",
+                    "datastore of " + RegionRef(region.name),
                     f"entries of {local_name}",
                     "no entries of its own cluster",
                     "its nodes and endpoints are not exported, or are exported under another cluster name",
@@ -72,7 +72,7 @@ def test_datastores_hold_local_state(plan: Plan, federation: Federation) -> Verd
             )
         violations += [
             Finding(
-                f"datastore of {region.name}",
+                "datastore of " + RegionRef(region.name),
                 f"entries of {local_name} only",
                 f"{number} of {owner} ({format_list(sorted(kinds[region.name, owner]))})"
                 + ("" if owner in regions else did_you_mean(owner, regions)),
@@ -103,7 +103,7 @@ def test_remote_access_is_read_only(plan: Plan, federation: Federation) -> Verdi
     gaps = gap_findings(federation.gaps, "trials")
     examined = 0
     for source, target in plan.ordered_pairs():
-        subject = f"{source.name} -> datastore of {target.name}"
+        subject = PathRef(RegionRef(source.name), "datastore of " + RegionRef(target.name))
         read = trials.get((source.name, target.name, AccessKind.READ))
         write = trials.get((source.name, target.name, AccessKind.WRITE))
         examined += read is not None and write is not None
@@ -152,7 +152,7 @@ def test_datastores_reject_unauthorized_clients(plan: Plan, federation: Federati
     examined = 0
     for region in plan.regions:
         for credential, description in _UNTRUSTED.items():
-            subject = f"datastore of {region.name}, {description}"
+            subject = "datastore of " + RegionRef(region.name) + f", {description}"
             trials = attempts[region.name, credential]
             accepted = [trial for trial in trials if trial.allowed]
             proven = [
@@ -200,7 +200,7 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
     gaps = gap_findings(federation.gaps, "certificates")
     examined = 0
     for source, target in plan.ordered_pairs():
-        subject = f"{source.name} -> datastore of {target.name}"
+        subject = PathRef(RegionRef(source.name), "datastore of " + RegionRef(target.name))
         certificate = certificates.get((source.name, target.name))
         if certificate is None or certificate.verified is None:
             problem = certificate.problem if certificate else ""
@@ -210,7 +210,7 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
         if not certificate.verified:
             violations.append(
                 Finding(
-                    f"{subject} ({certificate.host})",
+                    subject + f" ({certificate.host})",
                     f"a certificate valid for {certificate.host} from a CA that {source.name} trusts",
                     f"{certificate.problem or 'verification failed'}; valid for "
                     f"{format_list(certificate.names) or 'no name'}, issued by {certificate.issuer or 'an unknown CA'}",
@@ -249,7 +249,7 @@ def test_clusters_trust_remote_cas(plan: Plan, federation: Federation) -> Verdic
         measured=format_values(map(_abbreviate, trust_counts), "CA"),
         violations=[
             Finding(
-                f"{setting.region}: configuration for {setting.remote}",
+                describe_config(plan, setting),
                 f"the CA that {number} of {len(with_ca)} configurations trust ({_abbreviate(common)})",
                 f"trusts {format_list(map(_abbreviate, setting.trusted))}",
                 "the cluster was installed with its own CA, and CA certificates were not exchanged",
@@ -260,12 +260,20 @@ def test_clusters_trust_remote_cas(plan: Plan, federation: Federation) -> Verdic
             *gap_findings(federation.gaps, "settings", "certificates"),
             *missing_region_gaps(plan, (setting.region for setting in settings), "its trusted CAs"),
             *(
-                Finding(f"{setting.region}: configuration for {setting.remote}", "a trusted CA", "none was observed")
+                Finding(
+                    describe_config(plan, setting),
+                    "a trusted CA",
+                    "none was observed",
+                )
                 for setting in settings
                 if not setting.trusted
             ),
             *(
-                Finding(f"{setting.region}: configuration for {setting.remote}", "its CA to be trusted", "not verified")
+                Finding(
+                    describe_config(plan, setting),
+                    "its CA to be trusted",
+                    "not verified",
+                )
                 for setting in unproven
                 if not outliers and regions[setting.remote].name != setting.region
             ),
@@ -289,7 +297,7 @@ def test_credentials_are_present(plan: Plan, federation: Federation) -> Verdict:
         measured=format_values(name for setting in settings for name in setting.credentials or ()),
         violations=[
             Finding(
-                f"{setting.region}: configuration for {setting.remote}",
+                describe_config(plan, setting),
                 "a CA certificate, and a client key pair or a token",
                 f"no {' and no '.join(missing)}"
                 + (f"; found {format_list(setting.credentials)}" if setting.credentials else ""),
@@ -302,7 +310,11 @@ def test_credentials_are_present(plan: Plan, federation: Federation) -> Verdict:
             *gap_findings(federation.gaps, "settings"),
             *missing_region_gaps(plan, (setting.region for setting in settings), "its remote cluster credentials"),
             *(
-                Finding(f"{setting.region}: configuration for {setting.remote}", "credentials", "not observed")
+                Finding(
+                    describe_config(plan, setting),
+                    "credentials",
+                    "not observed",
+                )
                 for setting in settings
                 if setting.credentials is None
             ),
@@ -320,7 +332,7 @@ def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Fed
         return not_applicable(expected, _NO_EMBEDDED_ETCD)
     violations = [
         Finding(
-            f"pod {pod.namespace}/{pod.name} on {qualify_name((pod.region, pod.node))}",
+            f"pod {pod.namespace}/{pod.name} on " + qualify_name((pod.region, pod.node)),
             f"host ports other than {format_list(sorted(ETCD_PORTS))}",
             f"host port {format_list(conflicts)}",
             "ServiceLB binds the port of the kvstore's LoadBalancer Service on every node; use a NodePort",
@@ -334,7 +346,7 @@ def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Fed
     owners = {node.internal_ip: node for node in members.values()}
     violations += [
         Finding(
-            f"{setting.region}: configuration for {setting.remote}",
+            describe_config(plan, setting),
             "a port that Kubernetes' etcd does not use",
             f"port {setting.port} of {qualify_name((owner.region, owner.name))} ({address})",
             "agents connect to Kubernetes' etcd instead of the kvstore",
@@ -372,12 +384,12 @@ def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict
         examined += len(servers)
         if not servers:
             if any(node.region == region.name for node in nodes):
-                violations.append(Finding(f"cluster {region.name}", "servers with embedded etcd", "no server nodes"))
+                violations.append(Finding(ClusterRef(region.name), "servers with embedded etcd", "no server nodes"))
             continue
         voters = [node for node in servers if dict(node.conditions).get(ETCD_VOTER) == "True"]
         violations += [
             Finding(
-                f"server {qualify_name((node.region, node.name))}",
+                "server " + qualify_name((node.region, node.name)),
                 "a voting member of its cluster's etcd",
                 _membership(node),
                 "the server did not join the etcd cluster, or is still a learner",
@@ -386,7 +398,7 @@ def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict
             if node not in voters and (node.label(ETCD_ROLE) is None or node.conditions)
         ]
         gaps += [
-            Finding(f"server {qualify_name((node.region, node.name))}", f"condition {ETCD_VOTER}", "no node conditions")
+            Finding("server " + qualify_name((node.region, node.name)), f"condition {ETCD_VOTER}", "no node conditions")
             for node in servers
             if node not in voters and node.label(ETCD_ROLE) is not None and not node.conditions
         ]
@@ -395,7 +407,7 @@ def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict
         if voters and ready <= quorum:
             violations.append(
                 Finding(
-                    f"etcd of {region.name}",
+                    "etcd of " + RegionRef(region.name),
                     "quorum after the loss of one more member",
                     f"{pluralize(len(voters), 'voting member')}, {ready} of them Ready, {quorum} needed",
                     "the loss of one more server stops the cluster's control plane",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import requirement
+from meshproof import NodeRef, RegionRef, requirement
 from meshproof.analysis.cni_state import NEEDS_CONTROLLER, ready_remotes, supports_global_services
 from meshproof.model.facts import (
     Federation,
@@ -38,7 +38,7 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
         if not service.annotated:
             violations.append(
                 Finding(
-                    f"service {service.namespace}/{service.name} in {service.region}",
+                    f"service {service.namespace}/{service.name} in " + RegionRef(service.region),
                     "the annotation service.cilium.io/global, as in other clusters",
                     "the Service is not global",
                     "this cluster uses only its own backends, and no other cluster uses them",
@@ -55,7 +55,7 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
         if (service.region, service.namespace) in database_namespaces:
             violations.append(
                 Finding(
-                    f"service {service.namespace}/{service.name} in {service.region}",
+                    f"service {service.namespace}/{service.name} in " + RegionRef(service.region),
                     "only cluster-local Services in the database namespace",
                     "the Service is global",
                     "connections to a regional name can reach database nodes of other regions",
@@ -64,7 +64,7 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
     for (namespace, name), by_region in sorted(views.items()):
         violations += [
             Finding(
-                f"service {namespace}/{name} in {region}",
+                f"service {namespace}/{name} in " + RegionRef(region),
                 "backends in more than one cluster",
                 f"backends in {format_list(named)} only" if named else "no backends",
                 "the remote clusters lack the Service, do not share it, or are disconnected",
@@ -74,7 +74,7 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
         ]
         violations += [
             Finding(
-                f"service {namespace}/{name} in {region}",
+                f"service {namespace}/{name} in " + RegionRef(region),
                 "the backends of every cluster that shares the Service",
                 f"no backends in {format_list(sorted(missing))}",
                 "the cluster is disconnected, or does not export the namespace",
@@ -84,7 +84,7 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
         ]
         violations += [
             Finding(
-                f"service {namespace}/{name} in {region}",
+                f"service {namespace}/{name} in " + RegionRef(region),
                 "backends in planned clusters only",
                 f"backends in {format_list(unknown)}",
             )
@@ -145,7 +145,7 @@ def _unreached_region(trial: LoadBalancingTrial, region: str, *, known: bool) ->
     served = [f"{number} reached {name}" for name, number in trial.served_by]
     failed = [f"{trial.failed} failed ({trial.detail})"] if trial.failed else []
     return Finding(
-        f"global Service from {trial.region}/{trial.node}",
+        "global Service from " + NodeRef(trial.region, trial.node),
         f"some connections to reach {region}, whose pods are directly reachable",
         f"of {pluralize(total, 'connection')}, {format_list([*served, *failed], limit=6)}",
         "the node has these backends, but forwarded packets are dropped or, with Cilium, kube-proxy handles the "

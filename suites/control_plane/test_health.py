@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from meshproof import requirement
+from meshproof import RegionRef, requirement
 from meshproof.analysis.cni_state import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -59,13 +59,13 @@ def test_components_are_healthy(plan: Plan, components: Components) -> Verdict:
     observed_regions = {item.region for item in installed}
     incomplete = {gap.region for gap in components.gaps}
     violations = [
-        Finding(f"{item.name} in {item.region}", expected, observed, cause, _problem_layer(observed))
+        Finding(f"{item.name} in " + RegionRef(item.region), expected, observed, cause, _problem_layer(observed))
         for item in installed
         for expected, observed, cause in _health_problems(item)
     ]
     violations += [
         Finding(
-            f"{name} in {region}",
+            f"{name} in " + RegionRef(region),
             "installed, as in the other clusters",
             "not found",
             f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
@@ -84,7 +84,9 @@ def test_components_are_healthy(plan: Plan, components: Components) -> Verdict:
             *gap_findings(components.gaps),
             *missing_region_gaps(plan, observed_regions, "its components"),
             *(
-                Finding(f"{item.name} in {item.region}", "a health status", item.message or "no status reported")
+                Finding(
+                    f"{item.name} in " + RegionRef(item.region), "a health status", item.message or "no status reported"
+                )
                 for item in installed
                 if item.healthy is None and item.ready is None
             ),
@@ -142,7 +144,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
     observed = {(item.region, item.node): item for item in components.datapaths}
     violations = [
         Finding(
-            f"node {qualify_name(key)}",
+            "node " + qualify_name(key),
             "no interfaces of another CNI plugin",
             format_list(item.foreign_devices),
             "another CNI plugin is running, or left its interfaces behind",
@@ -152,7 +154,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
     ]
     violations += [
         Finding(
-            f"pod {pod.namespace}/{pod.name} on {qualify_name((pod.region, pod.node or 'no node'))}",
+            f"pod {pod.namespace}/{pod.name} on " + qualify_name((pod.region, pod.node or "no node")),
             "no other CNI plugin",
             f"a pod of {plugin}",
             "two CNI plugins allocate addresses and install routes on the same node",
@@ -165,7 +167,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
         flannel = [name for name, _ in node.annotations if name.startswith(FLANNEL_ANNOTATION)]
         arguments = dict(node.annotations).get(K3S_ARGUMENTS, "")
         missing_flags = [(problem, flag) for pattern, problem, flag in K3S_REQUIRED if not pattern.search(arguments)]
-        subject = f"node {qualify_name((node.region, node.name))}"
+        subject = "node " + qualify_name((node.region, node.name))
         if flannel:
             violations.append(
                 Finding(subject, "no Flannel annotation", f"annotation {flannel[0]}", "Flannel is running")

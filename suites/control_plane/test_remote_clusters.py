@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import requirement
+from meshproof import ClusterRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import CANNOT_RECONNECT, disconnection_cause
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -14,7 +14,7 @@ from meshproof.model.facts import (
     RemoteCluster,
     RemoteClusterConfig,
 )
-from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap, remote_ref
 from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import (
     group_by_location,
@@ -49,7 +49,7 @@ def test_all_clusters_are_connected(plan: Plan, federation: Federation) -> Verdi
         examined += 1
         down = [link for link in present if not link.connected]
         refused = next((link.reconnect_error for link in present if link.reconnect_error), "")
-        subject = f"{region.name} -> {mesh_name(remote)}"
+        subject = PathRef(RegionRef(region.name), remote_ref(plan, mesh_name(remote)))
         if not present:
             violations.append(Finding(subject, "a connection", "not configured"))
         elif down:
@@ -91,12 +91,12 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
         present = settings[region.name]
         examined += len(expected)
         violations += [
-            Finding(f"cluster {region.name}", f"a configuration for {name}", f"{name} is not configured")
+            Finding(ClusterRef(region.name), f"a configuration for {name}", f"{name} is not configured")
             for name in sorted(expected - present.keys() if region.name not in unread else ())
         ]
         violations += [
             Finding(
-                f"cluster {region.name}",
+                ClusterRef(region.name),
                 "configurations for planned clusters only",
                 f"configuration for {name}{did_you_mean(name, expected)}",
                 "the name is misspelled, or the cluster has left the mesh",
@@ -104,7 +104,7 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
             for name in sorted(present.keys() - expected - {mesh_name(region)})
         ]
         violations += [
-            Finding(f"cluster {region.name}: configuration for {name}", "a host and port", "no endpoint")
+            Finding(ClusterRef(region.name) + f": configuration for {name}", "a host and port", "no endpoint")
             for name in sorted(expected & present.keys())
             if not (present[name].host and present[name].port)
         ]
@@ -136,7 +136,10 @@ def test_mesh_endpoints_are_open(plan: Plan, inventory: Inventory, federation: F
     gaps = gap_findings(inventory.gaps)
     gaps += [
         Finding(
-            f"{qualify_name((probe.region, probe.node))} -> {probe.remote} ({probe.address}:{probe.port})",
+            PathRef(
+                qualify_name((probe.region, probe.node)),
+                remote_ref(plan, probe.remote) + f" ({probe.address}:{probe.port})",
+            ),
             "a conclusive connection attempt",
             probe.detail,
         )
@@ -157,7 +160,7 @@ def test_mesh_endpoints_are_open(plan: Plan, inventory: Inventory, federation: F
         measured=format_values(f"{probe.address}:{probe.port} {probe.outcome.value}" for probe in conclusive),
         violations=[
             Finding(
-                f"{describe_nodes(nodes, inventory)} -> {remote} ({endpoint})",
+                PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote) + f" ({endpoint})"),
                 "an open port",
                 outcome,
                 "the datastore is down or listens on another port"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import product
 
-from meshproof import requirement
+from meshproof import PathRef, requirement
 from meshproof.analysis.cni_state import agent_gaps, cilium_kubectl, describe_health_age
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -55,7 +55,7 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
         + f"; {describe_health_age(federation)}",
         violations=[
             Finding(
-                f"{describe_nodes(agents, inventory)} -> {target}",
+                PathRef(describe_nodes(agents, inventory), target),
                 "reachable by cilium-health",
                 problem + (f": {details[target, problem]}" if details[target, problem] else ""),
                 "the node is down, or the tunnel, ICMP or TCP 4240 to it is blocked"
@@ -70,7 +70,7 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
             *agent_gaps(nodes, set(results), "the agent's view of node health", federation),
             *(
                 Finding(
-                    f"{describe_nodes(agents, inventory)} -> {describe_nodes(targets, inventory)}",
+                    PathRef(describe_nodes(agents, inventory), describe_nodes(targets, inventory)),
                     "a current probe result",
                     reason,
                 )

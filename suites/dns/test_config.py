@@ -8,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 from posixpath import dirname
 
-from meshproof import requirement
+from meshproof import ClusterRef, PodRef, requirement
 from meshproof.analysis.dns.coredns import (
     Forward,
     QueryHandling,
@@ -36,6 +36,7 @@ from meshproof.analysis.dns.zones import (
     namespace_of,
     zone_namespace,
     zone_of,
+    zone_ref,
 )
 from meshproof.analysis.parsers.corefile import Corefile
 from meshproof.analysis.reachability.service_samples import check_samples
@@ -73,7 +74,7 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
         if region.name not in corefiles or remote_forward(plan, dns, region.name, other.name):
             continue
         zone = zone_of(plan, other.name)
-        subject, expected = f"cluster {region.name}: zone {zone}", f"to be forwarded to {other.name}"
+        subject, expected = zone_ref(plan, region.name, zone), f"to be forwarded to {other.name}"
         match = trace_from_pod(dns, region.name, f"name.{zone}")[-1]
         if reason := _why_undecidable(plan, dns, region.name, other.name, match):
             gaps.append(Finding(subject, expected, reason))
@@ -132,7 +133,7 @@ def _unplanned_forwards(plan: Plan, dns: Dns) -> Iterator[Finding]:
         planned = sorted(zone_of(plan, other.name) for other in plan.others(region))
         if rule.zone not in (*planned, zone_of(plan, region)) and domain_owner(plan, rule.zone) in (None, region):
             yield Finding(
-                f"cluster {region}: zone {rule.zone}",
+                zone_ref(plan, region, rule.zone),
                 f"only the zones {format_list(planned)} to be forwarded",
                 f"unplanned forward at {rule.forward.position}",
             )
@@ -159,7 +160,7 @@ def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
         elif forward and not (corefiles[region.name].unread and match and match.zone == "."):
             violations.append(
                 Finding(
-                    f"cluster {region.name}: its own zone {zone}",
+                    ClusterRef(region.name) + f": its own zone {zone}",
                     "to be served by the kubernetes plugin",
                     f"forwarded to {_format_upstreams(forward)} ({forward.position})",
                     "local pod names do not resolve, or depend on another DNS server",
@@ -187,7 +188,7 @@ def test_zones_match_namespaces(plan: Plan, dns: Dns) -> Verdict:
     gaps: list[Finding] = []
     for region, rule in forwards:
         subject, domain = (
-            f"cluster {region}: zone {rule.zone} ({rule.address.position})",
+            zone_ref(plan, region, rule.zone) + f" ({rule.address.position})",
             cluster_domain_of(plan, rule.zone),
         )
         owners = {namespace_of(plan, each.name): each.name for each in plan.regions if each.cluster_domain == domain}
@@ -224,7 +225,7 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
         measured=format_groups((region, str(rule.forward.position)) for region, rule in forwards),
         violations=[
             Finding(
-                f"cluster {region}: zone {rule.zone} ({rule.forward.position})",
+                zone_ref(plan, region, rule.zone) + f" ({rule.forward.position})",
                 "a persistent server block",
                 f"defined in a ConfigMap that {reconciled[region, rule.zone]} overwrites",
                 "the next restart, upgrade or reconciliation removes the server block",
@@ -244,7 +245,10 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     for region, corefile in all_corefiles(dns):
         for problem in corefile.problems:
             if problem.fatal:
-                subject, cause = f"cluster {region}: {problem.position}", "the server cannot load this configuration"
+                subject, cause = (
+                    ClusterRef(region) + f": {problem.position}",
+                    "the server cannot load this configuration",
+                )
                 violations.append(Finding(subject, "a configuration that the server accepts", problem.text, cause))
             else:
                 warnings.append(f"cluster {region}: {problem}")
@@ -259,12 +263,12 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     served = {server.region for server in dns.servers}
     unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
     violations += [
-        Finding(f"cluster {region.name}", "pods behind the DNS Service", "no DNS pods")
+        Finding(ClusterRef(region.name), "pods behind the DNS Service", "no DNS pods")
         for region in plan.regions
         if region.name not in served | unobserved
     ]
     for server in dns.servers:
-        subject = f"DNS server {server.region}/{server.pod}"
+        subject = "DNS server " + PodRef(server.region, server.pod)
         if not server.ready:
             restarts = f", restarted {pluralize(server.restarts, 'time')}" if server.restarts else ""
             violations.append(Finding(subject, "to be Ready", f"not Ready{restarts}", next(iter(server.errors), None)))
@@ -293,7 +297,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
     examined = 0
     direct = _direct_responses(dns)
     for region, other, rule in planned_forwards(plan, dns):
-        subject = f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})"
+        subject = zone_ref(plan, region.name, rule.zone) + f" ({rule.forward.position})"
         usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
         if not usable:
             gaps.append(Finding(subject, f"the DNS addresses of {other.name} to be observed", "none was found"))
@@ -308,7 +312,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
                 addresses = format_list(map(_format_target, sorted(usable)))
                 violations.append(
                     Finding(
-                        f"{subject} to {upstream_address}",
+                        subject + f" to {upstream_address}",
                         f"a DNS address of {other.name}: {addresses}",
                         _describe_wrong_upstream(dns, target),
                     )
@@ -319,13 +323,13 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
             if responses and not definitive:
                 violations.append(
                     Finding(
-                        f"{subject} to {upstream_address}",
+                        subject + f" to {upstream_address}",
                         "NOERROR or NXDOMAIN for a direct query",
                         describe_dns_response(responses[0]),
                     )
                 )
             elif not responses:
-                gaps.append(Finding(f"{subject} to {upstream_address}", "a direct query", "not queried"))
+                gaps.append(Finding(subject + f" to {upstream_address}", "a direct query", "not queried"))
         gaps += _unsupported_upstreams(subject, rule.forward)
         files = [upstream.file for upstream in rule.forward.upstreams if upstream.file]
         violations += [Finding(subject, f"addresses of {other.name}", f"also forwarded to {text}") for text in files]
@@ -353,13 +357,13 @@ def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
         upstreams = {address for address, _ in rule.forward.targets}
         examined += 1
         if not frontends:
-            gaps.append(Finding(f"cluster {other.name}", f"a DNS address for {region.name}", "none was found"))
+            gaps.append(Finding(ClusterRef(other.name), f"a DNS address for {region.name}", "none was found"))
             continue
         if upstreams & virtual_ips or len(upstreams & nodes) >= MIN_DNS_NODES:
             continue
         if any(_may_be_load_balancer(dns, other.name, address) for address in upstreams):
             continue
-        subject = f"cluster {region.name}: zone {rule.zone}"
+        subject = zone_ref(plan, region.name, rule.zone)
         if unsupported := _unsupported_upstreams(subject, rule.forward):
             gaps += unsupported
             continue
@@ -368,7 +372,7 @@ def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
             continue
         violations.append(
             Finding(
-                f"{subject} ({rule.forward.position})",
+                subject + f" ({rule.forward.position})",
                 f"upstreams on at least {MIN_DNS_NODES} nodes of {other.name} ({len(nodes)} available)",
                 f"only {format_list(sorted(upstreams & nodes))}"
                 if upstreams & nodes
@@ -382,7 +386,7 @@ def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
         if len(hosts) < MIN_DNS_NODES and region.name not in unobserved:
             violations.append(
                 Finding(
-                    f"cluster {region.name}",
+                    ClusterRef(region.name),
                     f"Ready DNS servers on at least {MIN_DNS_NODES} nodes",
                     f"Ready DNS servers only on {format_list(sorted(hosts))}" if hosts else "no Ready DNS server",
                     "a single node failure stops resolution until a DNS pod is rescheduled",
@@ -417,7 +421,7 @@ def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
         if remote_s + local_s > limit:
             violations.append(
                 Finding(
-                    f"cluster {region.name}: zone {rule.zone}",
+                    zone_ref(plan, region.name, rule.zone),
                     f"records cached for at most {limit:g} s",
                     f"cached for up to {remote_s} s in {other.name} plus {local_s} s in {region.name}",
                     f"the record TTL ({ttl} s) and the cache settings allow stale records beyond the budget",
@@ -449,7 +453,7 @@ def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
     gaps = gap_findings(dns.gaps, "configurations", *parts)
     reported = {gap.region for gap in dns.gaps if gap.concerns("configurations", *parts)}
     return gaps + [
-        Finding(f"cluster {region.name}", "its DNS configuration to be observed", "nothing was observed")
+        Finding(ClusterRef(region.name), "its DNS configuration to be observed", "nothing was observed")
         for region in plan.regions
         if region.name not in known | reported
     ]
@@ -458,7 +462,7 @@ def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
 def _unread_imports(dns: Dns) -> list[Finding]:
     return [
         Finding(
-            f"cluster {region}: {position}",
+            ClusterRef(region) + f": {position}",
             "to be evaluated",
             "import outside the known ConfigMaps, or unsupported rewrite rule",
         )

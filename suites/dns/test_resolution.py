@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from ipaddress import IPv4Address
 
-from meshproof import requirement
+from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.dns.forwarding import trace_from_pod
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
@@ -148,7 +148,7 @@ def test_headless_services_list_all_members(plan: Plan, dns: Dns) -> Verdict:
             *_group_deviations(deviations, "database Services"),
             *(
                 Finding(
-                    f"cluster {region}",
+                    ClusterRef(region),
                     "a Service for SQL clients",
                     f"Service {database_of(plan).public_service} not found",
                 )
@@ -180,7 +180,7 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
             for name, address in member.short_names
             if address is None or address != addresses.get(name)
         ]
-        subject = f"pod {member.namespace}/{member.pod} of {member.region}"
+        subject = f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region)
         searched = [name for name, _ in member.short_names if ".svc." not in name]
         if mismatches:
             cause = (
@@ -196,7 +196,7 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
             )
     unread = [
         Finding(
-            f"pod {member.namespace}/{member.pod} of {member.region}",
+            f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region),
             "a lookup of the short names",
             member.lookup_error or "no lookup was made",
         )
@@ -222,7 +222,7 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     services = [each for each in dns.services if each.name == service]
     violations = [
         Finding(
-            f"Service {each.namespace}/{each.name} of {each.region}",
+            f"Service {each.namespace}/{each.name} of " + RegionRef(each.region),
             "publishNotReadyAddresses: true" if each.headless else "to be headless (clusterIP: None)",
             "publishNotReadyAddresses is not set" if each.headless else f"clusterIP is {each.address}",
             "a cold start deadlocks: pods become Ready only after resolving their peers",
@@ -234,14 +234,14 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     for response in _local_responses(dns, QueryPurpose.DATABASE_POD, ProbeProtocol.UDP):
         member = not_ready.get(response.name)
         if member and response.code == "NXDOMAIN":
-            subject = f"{response.name}, queried from {response.source.region}"
+            subject = _query(response)
             violations.append(
                 Finding(subject, f"{member.address}, although the pod is not Ready", describe_dns_response(response))
             )
     missing = {region.name for region in plan.regions} - {each.region for each in services}
     unobserved = {gap.region for gap in dns.gaps if gap.concerns("services")}
     violations += [
-        Finding(f"cluster {region}", f"a headless Service {service}", f"Service {service} not found")
+        Finding(ClusterRef(region), f"a headless Service {service}", f"Service {service} not found")
         for region in sorted(missing - unobserved)
     ]
     return conclude(
@@ -268,7 +268,12 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
             continue
         observed = _describe_attempts(response)
         if response.code in ("", "NXDOMAIN") and response.repetition and response.repetition.control_failure:
-            subject = f"nonexistent names of {response.region}, queried from {response.source.region}"
+            subject = (
+                "nonexistent names of "
+                + RegionRef(response.region)
+                + ", queried from "
+                + RegionRef(response.source.region)
+            )
             gaps.append(Finding(subject, expected, observed))
         else:
             deviations.append((response.source.region, response.region, expected, observed))
@@ -309,13 +314,15 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
             expected = f"an address in the local service CIDR {service_cidr}"
             violations.append(
                 Finding(
-                    f"{response.name}, queried from {response.source.region}", expected, describe_dns_response(response)
+                    _query(response),
+                    expected,
+                    describe_dns_response(response),
                 )
             )
     for response in _local_responses(dns, QueryPurpose.EXTERNAL, ProbeProtocol.UDP):
         examined += 1
         if not response.addresses:
-            subject = f"{response.name}, queried from {response.source.region}"
+            subject = _query(response)
             cause = "the root server block has no working upstream resolver"
             violations.append(Finding(subject, "an address", describe_dns_response(response), cause))
     external_gaps = _missing_queries(plan, dns, QueryPurpose.EXTERNAL, remote=False) if plan.dns.external_name else []
@@ -405,7 +412,7 @@ def test_dns_is_not_exposed_to_internet(dns: Dns, underlay: Underlay) -> Verdict
         measured=format_counts(f"port {port} {outcome.value}" for _, _, port, outcome in dns.outside),
         violations=[
             Finding(
-                f"{region}: port {port} of {format_list(dict.fromkeys(addresses))}",
+                ObjectRef(region, f"port {port} of {format_list(dict.fromkeys(addresses))}"),
                 "no DNS response",
                 "responds to DNS queries from the internet",
                 "a security group allows any source, or a load balancer is public",
@@ -416,7 +423,7 @@ def test_dns_is_not_exposed_to_internet(dns: Dns, underlay: Underlay) -> Verdict
             *gap_findings(dns.gaps, "outside", "frontends"),
             *(
                 Finding(
-                    f"{region} ({address})",
+                    RegionRef(region) + f" ({address})",
                     "a control connection from the administrator's address",
                     "probe error" if outcome is ProbeOutcome.INCONCLUSIVE else "no control probe reached the address",
                 )
@@ -437,7 +444,9 @@ def test_remote_kube_system_names_do_not_resolve(plan: Plan, dns: Dns) -> Verdic
     hashed = {server.region for server in dns.servers if server.kube_dns}
     examined = 0
     for response in _local_responses(dns, QueryPurpose.PRIVATE, ProbeProtocol.UDP):
-        subject = f"{response.name} of {response.region}, queried from {response.source.region}"
+        subject = (
+            f"{response.name} of " + RegionRef(response.region) + ", queried from " + RegionRef(response.source.region)
+        )
         # kube-dns names endpoints by a hash, so its NXDOMAIN proves nothing and the configuration decides.
         hops = trace_from_pod(dns, response.source.region, response.name)
         if response.addresses:
@@ -475,7 +484,10 @@ def test_database_pods_have_planned_fqdn(plan: Plan, dns: Dns) -> Verdict:
     violations: list[Finding] = []
     gaps = gap_findings(dns.gaps, "members")
     for member in dns.members:
-        subject, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _local_fqdn(plan, member)
+        subject, planned = (
+            f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region),
+            _local_fqdn(plan, member),
+        )
         # The kubelet keeps its default domain if the planned one is an alias.
         aliased = planned.removesuffix(plan.region(member.region).cluster_domain) + CLUSTER_DOMAIN
         if not member.full_name:
@@ -547,17 +559,18 @@ def _missing_queries(
     """Return a gap for each region pair (or region, unless `remote`) that has neither a query nor a recorded gap."""
     reported = {gap.region for gap in dns.gaps if gap.concerns("responses")}
     pairs = {(response.source.region, response.region) for response in _local_responses(dns, purpose, protocol)}
+    expected: list[tuple[str, str]]
     if remote:
         expected = [
-            (a.name, b.name)
+            (RegionRef(a.name), RegionRef(b.name))
             for a, b in plan.ordered_pairs()
             if purpose is not QueryPurpose.PRIVATE or a.cluster_domain == b.cluster_domain
         ]
     else:
-        expected = [(region.name, "") for region in plan.regions]
+        expected = [(RegionRef(region.name), "") for region in plan.regions]
         pairs = {(source, "") for source, _ in pairs}
     return [
-        Finding(f"{source}{f' -> {target}' if target else ''}: {purpose.value} names", "a query", "not queried")
+        Finding((PathRef(source, target) if target else source) + f": {purpose.value} names", "a query", "not queried")
         for source, target in expected
         if (source, target) not in pairs and source not in reported
     ]
@@ -567,7 +580,7 @@ def _failed_queries(dns: Dns, *purposes: QueryPurpose, protocol: ProbeProtocol =
     """Return a gap for each query that ended in a probe error."""
     return [
         Finding(
-            f"{response.name}, queried from {response.source.region}",
+            _query(response),
             "a conclusive query",
             describe_dns_response(response),
         )
@@ -577,6 +590,11 @@ def _failed_queries(dns: Dns, *purposes: QueryPurpose, protocol: ProbeProtocol =
     ]
 
 
+def _query(response: DnsResponse) -> Subject:
+    regions = filter(None, (response.source.region, response.region))
+    return Subject(f"{response.name}, queried from {response.source.region}", *map(RegionRef, regions))
+
+
 def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:
     """Merge deviations by client region and zone, because the names of a zone usually fail together."""
     groups: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
@@ -584,7 +602,7 @@ def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Findin
         groups[client, owner].append((expected, observed))
     return [
         Finding(
-            f"{what} of {owner}, queried from {client}",
+            f"{what} of " + RegionRef(owner) + ", queried from " + RegionRef(client),
             format_list(dict.fromkeys(expected for expected, _ in items)),
             format_list(dict.fromkeys(observed for _, observed in items)),
         )

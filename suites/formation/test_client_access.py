@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from meshproof import requirement
+from meshproof import ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of, planned_members
 from meshproof.analysis.formation.membership import OK, check_read_after_write
 from meshproof.analysis.formation.refusals import explain_refusal
@@ -39,7 +39,7 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
         plan, (gateway.region for gateway in gateways), "a connection to its SQL endpoint"
     )
     for gateway in (gateway for gateway in gateways if not gateway.node):
-        subject, expected = f"{gateway.region}: {gateway.endpoint}", "an SQL connection"
+        subject, expected = ObjectRef(gateway.region, gateway.endpoint), "an SQL connection"
         if refusal := explain_refusal(gateway.detail):
             gaps.append(Finding(subject, expected, refusal))
         else:
@@ -74,7 +74,7 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
         detail = next((gateway.detail for gateway in gateways if gateway.detail), "")
         for operation, outcome in operations:
             outcomes = {outcome(gateway) for gateway in gateways}
-            subject = f"clients in {region.name}"
+            subject = "clients in " + RegionRef(region.name)
             if True in outcomes:
                 continue
             if refusal := explain_refusal(detail):
@@ -124,7 +124,7 @@ def test_health_endpoints_return_200(plan: Plan, database: Database) -> Verdict:
         measured=format_groups(((response.path, response.status) for response in database.health), "HTTP"),
         violations=[
             Finding(
-                f"{response.region}/{response.pod}",
+                PodRef(response.region, response.pod),
                 f"{OK} at {response.path}",
                 response.describe(),
                 None if response.status is None else "the node is starting, is draining or has lost quorum",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import requirement
+from meshproof import ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,
@@ -65,7 +65,7 @@ def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Ver
         measured=format_values(ids, "cluster ID"),
         violations=[
             Finding(
-                f"database in {format_list(regions)}",
+                "database in " + format_list(map(RegionRef, regions)),
                 f"cluster {majority}, as in {format_list(ids[majority])}",
                 f"cluster {cluster}",
                 "these nodes were initialised separately before they joined the others",
@@ -104,7 +104,7 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
         missing = [name for name in names if name not in known]
         parts = [f"{format_list(missing)} missing"] if missing else []
         parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
-        subject = f"the database's regions ({format_list([*missing, *unplanned])})"
+        subject = "the database's regions (" + format_list([*map(RegionRef, missing), *unplanned]) + ")"
         violations.append(Finding(subject, f"exactly {format_list(names)}", "; ".join(parts)))
     return conclude(
         expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
@@ -133,7 +133,7 @@ def test_second_init_is_rejected(database: Database) -> Verdict:
         measured=format_values(attempt.detail for attempt in database.init),
         violations=[
             Finding(
-                f"{attempt.region}/{attempt.pod}", "rejection of a second init", f"init succeeded: {attempt.detail}"
+                PodRef(attempt.region, attempt.pod), "rejection of a second init", f"init succeeded: {attempt.detail}"
             )
             for attempt in database.init
             if attempt.refused is False
@@ -141,7 +141,7 @@ def test_second_init_is_rejected(database: Database) -> Verdict:
         gaps=[
             *gap_findings(database.gaps, "init"),
             *(
-                Finding(f"{attempt.region}/{attempt.pod}", "the result of a second init", attempt.detail)
+                Finding(PodRef(attempt.region, attempt.pod), "the result of a second init", attempt.detail)
                 for attempt in database.init
                 if attempt.refused is None
             ),
@@ -172,7 +172,7 @@ def test_pods_wait_for_initialisation(database: Database, workloads: Workloads) 
         measured=format_counts(f"{pod.phase} with HTTP {response.status}" for response, pod in examined),
         violations=[
             Finding(
-                f"{response.region}/{response.pod}",
+                PodRef(response.region, response.pod),
                 f"Running, not Ready, {NOT_READY} from {READINESS}",
                 f"{pod.phase}, {'Ready' if pod.ready else 'not Ready'}, {response.status or 'no response'}",
                 "the pod was initialised before the others, or its readiness probe uses a different path",
@@ -197,7 +197,7 @@ def test_nodes_advertise_fqdn(plan: Plan, database: Database) -> Verdict:
         if node.live:
             advertised[node.advertised].append(node)
         member = member_of(plan, node)
-        subject = f"{node.region}: node {node.name}" if node.region else f"node {node.name}"
+        subject = ObjectRef(node.region, f"node {node.name}") if node.region else f"node {node.name}"
         if member is None and node.live and is_external_name(plan, host):
             gaps.append(Finding(subject, "its pod's FQDN", f"{host}: names outside cluster DNS are not supported"))
         elif member is None or (node.live and database.pods and (member.region, member.pod) not in database.pods):

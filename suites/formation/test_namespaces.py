@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import requirement
+from meshproof import ClusterRef, ObjectRef, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import (
     Workloads,
@@ -25,7 +25,7 @@ def test_namespaces_are_in_their_own_clusters_only(plan: Plan, workloads: Worklo
     unobserved = {gap.region for gap in workloads.gaps if gap.concerns("namespaces")}
     existing = set(workloads.namespaces)
     violations = [
-        Finding(f"cluster {region}", f"namespace {namespace}", f"namespace {namespace} not found")
+        Finding(ClusterRef(region), f"namespace {namespace}", f"namespace {namespace} not found")
         for region, namespace in planned.items()
         if (region, namespace) not in existing and region not in unobserved
     ]
@@ -34,7 +34,7 @@ def test_namespaces_are_in_their_own_clusters_only(plan: Plan, workloads: Worklo
         if planned.get(region) != namespace and owners:
             observed = f"namespace {namespace}, which is planned for {owners[0]}"
             cause = "DNS queries for this namespace are forwarded to the other cluster"
-            violations.append(Finding(f"cluster {region}", "no namespace of another region", observed, cause))
+            violations.append(Finding(ClusterRef(region), "no namespace of another region", observed, cause))
     return conclude(
         expected="each region's namespace is in its own cluster, and in no other",
         examined=len(plan.regions) - len(unobserved),
@@ -67,8 +67,8 @@ def test_role_bindings_name_the_namespace_in_use(plan: Plan, workloads: Workload
             if (subject.namespace or binding.namespace) != namespace:
                 observed = f"{subject.namespace or 'no namespace'}{did_you_mean(subject.namespace, [namespace])}"
                 cause = "the manifest was written for another namespace and grants the database pods nothing"
-                location = (
-                    f"{binding.region}: {'RoleBinding' if binding.namespace else 'ClusterRoleBinding'} {binding.name}"
+                location = ObjectRef(
+                    binding.region, f"{'RoleBinding' if binding.namespace else 'ClusterRoleBinding'} {binding.name}"
                 )
                 violations.append(Finding(location, f"{subject.name} in namespace {namespace}", observed, cause))
     return conclude(

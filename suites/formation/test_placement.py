@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from meshproof import requirement
+from meshproof import RegionRef, requirement
 from meshproof.analysis.formation.members import (
     database_of,
     has_primary,
@@ -51,7 +51,9 @@ def test_no_range_is_under_replicated(database: Database) -> Verdict:
     gaps = gap_findings(database.gaps, "counts")
     regions = {node.name: node.region for node in database.nodes}
     for metrics in database.counts:
-        subject = f"{regions.get(metrics.node) or 'database'}: node {metrics.node}"
+        subject = (
+            RegionRef(region) if (region := regions.get(metrics.node)) else "database"
+        ) + f": node {metrics.node}"
         if metrics.unavailable:
             cause = "a majority of their voters is on dead nodes"
             violations.append(Finding(subject, "no range unavailable", pluralize(metrics.unavailable, "range"), cause))
@@ -150,6 +152,5 @@ def _quorum_loss_finding(layout: ReplicaLayout, units: Sequence[Placement], regi
 
 def _subject(units: Sequence[Placement], regions: Iterable[str]) -> str:
     owners = format_list(dict.fromkeys(owner for unit in units for owner in unit.owners if owner)) or "all data"
-    return (
-        f"{owners} ({format_list(unit.unit for unit in units)}) in {format_list(sorted(regions)) or 'no known region'}"
-    )
+    where = format_list(map(RegionRef, sorted(regions))) or "no known region"
+    return f"{owners} ({format_list(unit.unit for unit in units)}) in " + where

@@ -9,7 +9,7 @@ from itertools import combinations
 from math import ceil
 from typing import Protocol, TypeVar
 
-from meshproof import requirement
+from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import (
     PlannedMember,
     database_of,
@@ -65,10 +65,10 @@ def _readiness_finding(plan: Plan, workloads: Workloads, region: str) -> Finding
     database, planned = database_of(plan), database_of(plan).replicas_in(region)
     pods, stateful_sets = _by_region(workloads.pods)[region], _by_region(workloads.stateful_sets)[region]
     if stateful_sets:
-        subject = f"{region}: StatefulSet {format_list(each.name for each in stateful_sets)}"
+        subject = ObjectRef(region, f"StatefulSet {format_list(each.name for each in stateful_sets)}")
         ready, total = sum(each.ready for each in stateful_sets), sum(each.replicas for each in stateful_sets)
     else:
-        subject = f"{region}: pods of Service {database.namespace(region)}/{database.service}"
+        subject = ObjectRef(region, f"pods of Service {database.namespace(region)}/{database.service}")
         ready, total = sum(pod.ready for pod in pods), len(pods)
     if ready == total == planned:
         return None
@@ -93,7 +93,7 @@ def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict
         measured=format_groups((pod.node, pod.name) for pod in workloads.pods),
         violations=[
             Finding(
-                f"{region}: node {node}",
+                ObjectRef(region, f"node {node}"),
                 "one database pod at most",
                 format_list(names),
                 "there are fewer nodes than pods"
@@ -125,13 +125,13 @@ def test_volumes_are_bound_at_their_planned_size(plan: Plan, workloads: Workload
         ):
             names = [sc.name for sc in workloads.storage_classes if sc.region == region.name]
             observed = f"no default among StorageClasses {format_list(names)}" if names else "there is no StorageClass"
-            violations.append(Finding(f"cluster {region.name}", "a default StorageClass", observed))
+            violations.append(Finding(ClusterRef(region.name), "a default StorageClass", observed))
         if len(defaults) > 1:
             warnings.append(
                 f"cluster {region.name} has {len(defaults)} default StorageClasses: {format_list(defaults)}"
             )
     gaps += (
-        Finding(f"{pod.region}/{pod.name}", "a volume for its store", "the --store path matches no volume mount")
+        Finding(PodRef(pod.region, pod.name), "a volume for its store", "the --store path matches no volume mount")
         for pod in workloads.pods
         if pod.mounts and None in locate_stores(pod.command, pod.mounts)
     )
@@ -189,7 +189,7 @@ def store_volumes(source: StatefulSet | DatabasePod) -> set[str]:
 def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[Finding]:
     findings = []
     for claim in claims:
-        subject = f"{claim.region}: volume claim {claim.name}"
+        subject = ObjectRef(claim.region, f"volume claim {claim.name}")
         if claim.phase != BOUND:
             cause = "there is no default StorageClass" if not claim.storage_class else "no volume was provisioned"
             findings.append(Finding(subject, "to be Bound", claim.phase, cause))
@@ -228,7 +228,7 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
             free = _format_resources(best.cpu - best.cpu_requested, best.memory - best.memory_requested)
             violations.append(
                 Finding(
-                    f"nodes of {region.name}",
+                    "nodes of " + RegionRef(region.name),
                     f"capacity for {pluralize(replicas, 'pod')} of {_format_resources(cpu, memory)}",
                     f"capacity for {pluralize(fitting, 'pod')}; {best.node} has {free} left",
                     "the nodes are too small for the requests"
@@ -278,7 +278,7 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
     for region in plan.regions:
         for pod in pods[region.name] if region.name not in unobserved else ():
             budgets = [pdb for pdb in workloads.budgets if pdb.region == region.name and pod.name in pdb.covers]
-            subject = f"{region.name}/{pod.name}"
+            subject = PodRef(region.name, pod.name)
             if not budgets:
                 observed = "no PodDisruptionBudget selects it"
                 violations.append(Finding(subject, "a disruption budget with maxUnavailable 1", observed))
@@ -293,10 +293,10 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
         ]
         if any(set(one.covers).isdisjoint(other.covers) for one, other in combinations(separate, 2)):
             observed = f"budgets {format_list(pdb.name for pdb in separate)} allow a disruption each"
-            violations.append(Finding(f"cluster {region.name}", "at most 1 disruption allowed", observed))
+            violations.append(Finding(ClusterRef(region.name), "at most 1 disruption allowed", observed))
     for budget in workloads.budgets:
         allowed = allowed_disruptions(budget)
-        subject = f"{budget.region}: budget {budget.name}"
+        subject = ObjectRef(budget.region, f"budget {budget.name}")
         if budget.covers and allowed > 1:
             violations.append(
                 Finding(

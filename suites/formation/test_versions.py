@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from meshproof import requirement
+from meshproof import ObjectRef, PodRef, requirement
 from meshproof.analysis.formation.members import current_nodes, describe_database_node, pod_templates
 from meshproof.analysis.parsers.images import image_digest, image_tag
 from meshproof.model.facts import (
@@ -54,8 +54,8 @@ def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Wo
 
 
 def _image_findings(workloads: Workloads) -> Iterator[Finding]:
-    images = {f"{sts.region}: StatefulSet {sts.name}": sts.image for sts in workloads.stateful_sets}
-    images |= {f"{pod.region}/{pod.name}": pod.image for pod in workloads.pods}
+    images = {ObjectRef(sts.region, f"StatefulSet {sts.name}"): sts.image for sts in workloads.stateful_sets}
+    images |= {PodRef(pod.region, pod.name): pod.image for pod in workloads.pods}
     uses: Counter[str] = Counter(images.values())
     # An invalid tag is never the reference, even if it is the most common.
     reference = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from meshproof.model.facts import Mtu
 from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.formatting import format_list, qualify_name
+from meshproof.model.subjects import PodRef
 from meshproof.model.verdict import Finding
 
 
@@ -32,7 +33,7 @@ def database_pod_findings(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]
 
 
 def _name(pod: DatabasePodMtu) -> str:
-    return qualify_name((pod.region, pod.name))
+    return PodRef(pod.region, pod.name)
 
 
 def _deviation(pod: DatabasePodMtu, expected: int) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import requirement
+from meshproof import RegionRef, requirement
 from meshproof.analysis.formation.refusals import explain_refusal
 from meshproof.model.facts import (
     Database,
@@ -27,9 +27,9 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
         read = reads.get(region.name)
         if read is None:
             if not gaps:
-                gaps.append(Finding(f"written in {region.name}", "a write of a large row", "not attempted"))
+                gaps.append(Finding("written in " + RegionRef(region.name), "a write of a large row", "not attempted"))
             continue
-        subject = f"written in {read.written_in}, read in {read.read_in}"
+        subject = "written in " + RegionRef(read.written_in) + ", read in " + RegionRef(read.read_in)
         error = read.detail or "the row is missing or differs"
         if refusal := explain_refusal(error):
             gaps.append(Finding(subject, "an intact large row", refusal))

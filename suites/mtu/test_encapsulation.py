@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import permutations
 
-from meshproof import requirement
+from meshproof import ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
 from meshproof.model.cidr import covers
@@ -97,8 +97,9 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
         ),
         violations=[
             Finding(
-                f"{describe_nodes({a for a, _ in pairs}, inventory)} "
-                f"-> {describe_nodes({b for _, b in pairs}, inventory)}",
+                PathRef(
+                    describe_nodes({a for a, _ in pairs}, inventory), describe_nodes({b for _, b in pairs}, inventory)
+                ),
                 f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
                 deviation,
                 "a route on the sending node bypasses the tunnel" if deviation.startswith("not encapsulated") else None,
@@ -148,7 +149,7 @@ def test_no_pod_address_in_outer_headers(
     # Judged from configuration, so that the verdict does not depend on the traffic during the capture.
     undeclared = [
         Finding(
-            f"{pool.region}: pool {pool.name} ({pool.cidr})",
+            ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"),
             "mode Always",
             "mode CrossSubnet: packets between nodes of one subnet are not encapsulated",
             "if this is the design, the environment file lacks `cni.cross_subnet: true`",
@@ -204,16 +205,16 @@ def check_external_tunnel_packets(
             public.add(str(packet.address))
             violations[packet.from_host].append(packet)
         elif packet.arrived is None:
-            gaps.append(Finding(f"{packet.from_host} -> {node}", "a delivery result", packet.detail or "unknown"))
+            gaps.append(Finding(PathRef(packet.from_host, node), "a delivery result", packet.detail or "unknown"))
         elif not any(control.arrived for control in controls.get((packet.region, packet.node), ())):
-            gaps.append(Finding(f"{packet.from_host} -> {node}", "control packets from nodes", "none arrived"))
+            gaps.append(Finding(PathRef(packet.from_host, node), "control packets from nodes", "none arrived"))
     unexposed = {str(instance.address) for instance in instances if instance.public_address is None}
     private = {node for node, addresses in probed.items() if addresses <= unexposed}
     if private and private == controls.keys() and not violations:
         return not_tested(expected, "needs a node with a public address", opt_in=True)
     gaps += [
         Finding(
-            f"outside -> {qualify_name(node)}",
+            PathRef("outside", qualify_name(node)),
             "a public address confirmed by an administrator's connection",
             f"no control response from {format_list(sorted(probed[node]))}" if probed[node] else "no packet was sent",
         )
@@ -227,8 +228,9 @@ def check_external_tunnel_packets(
         measured=format_values((packet.address for packet in external), "not delivered via"),
         violations=[
             Finding(
-                f"{sender} -> "
-                f"{format_list(sorted({qualify_name((packet.region, packet.node)) for packet in delivered}))}",
+                PathRef(
+                    sender, format_list(sorted({qualify_name((packet.region, packet.node)) for packet in delivered}))
+                ),
                 "external tunnel packets to be dropped",
                 f"delivered to pods via {format_list(sorted({str(packet.address) for packet in delivered}))}",
                 "neither the security groups nor the nodes restrict the source of tunnel packets",
@@ -285,7 +287,7 @@ def _failed_controls(facts: EncapsulationFacts) -> Iterator[Finding]:
         if capture.answered and not capture.control_seen:
             flow = f"{capture.source.address} -> {capture.target.address}"
             yield Finding(
-                f"{qualify_name((capture.region, capture.host))}, {capture.interface or 'no interface'}",
+                qualify_name((capture.region, capture.host)) + f", {capture.interface or 'no interface'}",
                 f"packets of the successful probe {flow}",
                 "the probe was not captured",
             )
@@ -301,7 +303,9 @@ def _uncaptured_directions(plan: Plan, facts: EncapsulationFacts) -> Iterator[Fi
     }
     for a, b in plan.ordered_pairs():
         if (a.name, b.name) not in seen:
-            yield Finding(f"{a.name} -> {b.name}", "marked packets", "no marked packet was captured")
+            yield Finding(
+                PathRef(RegionRef(a.name), RegionRef(b.name)), "marked packets", "no marked packet was captured"
+            )
 
 
 def _by_target(packets: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, list[CraftedTunnelPacket]]:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from meshproof import requirement
+from meshproof import ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.cidr import overlaps
@@ -188,7 +188,7 @@ def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
             *gap_findings(mtu.gaps, "transfers"),
             *(
                 Finding(
-                    f"{transfer.source.region} -> {transfer.target.region}",
+                    PathRef(RegionRef(transfer.source.region), RegionRef(transfer.target.region)),
                     "a transfer",
                     transfer.detail or "failed to start",
                 )
@@ -196,7 +196,7 @@ def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
                 if transfer.seconds <= 0
             ),
             *(
-                Finding(f"{a.name} -> {b.name}", "a transfer", "not attempted")
+                Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a transfer", "not attempted")
                 for a, b in plan.ordered_pairs()
                 if (a.name, b.name) not in seen
             ),
@@ -246,7 +246,7 @@ def test_encapsulation_is_consistent(
             ),
             *(
                 Finding(
-                    f"{pool.region}: pool {pool.name} ({pool.cidr})",
+                    ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"),
                     "{} {}, as in the other clusters".format(*majority_mode) if majority_mode else encapsulation,
                     f"{pool.encapsulation} {pool.encapsulation_mode}",
                     "forward and return traffic would be encapsulated differently" if majority_mode else None,
@@ -285,7 +285,7 @@ def test_no_ipip_on_azure(plan: Plan, inventory: Inventory, addressing: Addressi
                 else []
             ),
             *(
-                Finding(f"{pool.region}: pool {pool.name} ({pool.cidr})", "another encapsulation", ipip, cause)
+                Finding(ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"), "another encapsulation", ipip, cause)
                 for pool in pools
                 if ipip in pool.encapsulation
             ),
@@ -319,7 +319,7 @@ def test_pod_mtu_is_consistent(plan: Plan, inventory: Inventory, mtu: Mtu) -> Ve
         measured=f"pod MTU {majority}",
         violations=[
             Finding(
-                f"pods on {describe_nodes(nodes, inventory)}",
+                "pods on " + describe_nodes(nodes, inventory),
                 f"an MTU of {majority}, as on {sizes[majority]} of {len(by_node)} nodes",
                 f"an MTU of {size}",
                 "the CNI has a different MTU on these nodes, or the pods predate an MTU change",
@@ -502,7 +502,7 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
         f"{format_megabytes(transfer.sent)} of {format_megabytes(transfer.requested)} in {transfer.seconds:.1f} s"
     )
     retransmits = f", {pluralize(transfer.retransmits, 'segment')} retransmitted" if transfer.retransmits else ""
-    subject = f"{transfer.source.region} -> {transfer.target.region}"
+    subject = PathRef(RegionRef(transfer.source.region), RegionRef(transfer.target.region))
     if transfer.longest_stall > budget:
         yield Finding(
             subject,
@@ -540,7 +540,7 @@ def _describe_paths(paths: Iterable[PathMtu]) -> str:
 def _unprobed_pairs(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
     attempted = {_pair(path) for path in paths}
     return [
-        Finding(f"{a.name} -> {b.name}", "a PMTU probe", "not probed")
+        Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a PMTU probe", "not probed")
         for a, b in plan.ordered_pairs()
         if (a.name, b.name) not in attempted
     ]
@@ -549,7 +549,7 @@ def _unprobed_pairs(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
 def _path_gap(path: PathMtu, expected: str) -> Finding:
     ends = [qualify_name((end.region, end.node)) for end in (path.source, path.target)]
     kind = "node" if path.source.on_host else "pod on"
-    return Finding(f"{kind} {ends[0]} -> {ends[1]}", expected, path.detail or "no reply at any packet size")
+    return Finding(f"{kind} " + PathRef(*ends), expected, path.detail or "no reply at any packet size")
 
 
 def _merge_deviations(
@@ -563,7 +563,7 @@ def _merge_deviations(
     def describe(affected: Iterable[ProbeEndpoint], ends: Iterable[ProbeEndpoint]) -> str:
         nodes = sorted({(end.region, end.node) for end in affected})
         whole_region = len(nodes) == len({end.node for end in ends})
-        return nodes[0][0] if whole_region else format_list(map(qualify_name, nodes))
+        return RegionRef(nodes[0][0]) if whole_region else format_list(map(qualify_name, nodes))
 
     pairs: defaultdict[tuple[str, str, str], list[RegionPair]] = defaultdict(list)
     for (pair, deviation), affected in deviations.items():
@@ -577,7 +577,7 @@ def _merge_deviations(
 
 
 def _format_pairs(pairs: Iterable[RegionPair]) -> str:
-    return format_list(f"{a} -> {b}" for a, b in sorted(pairs))
+    return format_list(PathRef(*pair) for pair in sorted(pairs))
 
 
 def _pair(path: PathMtu) -> RegionPair:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from meshproof import requirement
+from meshproof import ObjectRef, requirement
 from meshproof.model.facts import (
     Policies,
 )
@@ -24,7 +24,7 @@ def test_policies_pass_dry_run(policies: Policies) -> Verdict:
     )
     for admission in policies.admissions:
         name = f"{admission.namespace}/{admission.name}" if admission.namespace else admission.name
-        subject = f"{admission.region}: {admission.kind} {name}"
+        subject = ObjectRef(admission.region, f"{admission.kind} {name}")
         unchecked[admission.region, admission.kind, admission.namespace, admission.name] -= 1
         if admission.accepted is None:
             gaps.append(Finding(subject, "a server-side dry run", admission.message or "not run"))
@@ -36,7 +36,7 @@ def test_policies_pass_dry_run(policies: Policies) -> Verdict:
             dropped = f"{format_list(admission.dropped)} dropped"
             violations.append(Finding(subject, "all fields to be preserved", dropped, cause))
     for region, kind, _, name in unchecked.elements():
-        gaps.append(Finding(f"{region}: {kind} {name}", "a server-side dry run", "not run"))
+        gaps.append(Finding(ObjectRef(region, f"{kind} {name}"), "a server-side dry run", "not run"))
     return conclude(
         expected="the API accepts every policy object and drops none of its fields",
         examined=sum(admission.accepted is not None for admission in policies.admissions),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.judges.flows import (
     check_allowed,
@@ -95,7 +95,9 @@ def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: En
         expected="database pods reach their cluster DNS over UDP and TCP",
         key=lambda flow: (flow.source.region, flow.trial.protocol),
         required={
-            (region.name, protocol): f"{protocol} {DNS_PORT} from {DATABASE} pods of {region.name} to its DNS"
+            (region.name, protocol): f"{protocol} {DNS_PORT} from {DATABASE} pods of "
+            + RegionRef(region.name)
+            + " to its DNS"
             for region in plan.regions
             for protocol in DNS_PROTOCOLS
         },
@@ -189,6 +191,9 @@ def _dependency_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[st
 
 def _describe_required(declared: Iterable[tuple[str, str, int]], source: str, target: str) -> dict[Hashable, str]:
     return {
-        (a, b, port): f"{format_protocol_port('TCP', port)}, {source} pods of {a} -> {target} pods of {b}"
+        (a, b, port): PathRef(
+            f"{format_protocol_port('TCP', port)}, {source} pods of " + RegionRef(a),
+            f"{target} pods of " + RegionRef(b),
+        )
         for a, b, port in sorted(declared)
     }

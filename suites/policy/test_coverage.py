@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from meshproof import requirement
+from meshproof import ClusterRef, requirement
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.judges.intent import planned_pod
 from meshproof.analysis.policy.model import (
@@ -59,19 +59,19 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
         errors = [(policy, each, find_validation_error(world, policy)) for policy, each in selecting if each]
         valid = {direction for _, directions, error in errors if not error for direction in directions}
         gaps += (
-            Finding(f"cluster {region.name}: {policy.path}", "a valid policy", error)
+            Finding(ClusterRef(region.name) + f": {policy.path}", "a valid policy", error)
             for policy, directions, error in errors
             if directions - valid
         )
         missing = [direction for direction in Direction if direction not in covered]
         unmodelled = [next(unmodelled_policies(world, planned_pod(plan, region.name), each), None) for each in missing]
         if missing and all(unmodelled):
-            gaps.append(Finding(f"cluster {region.name}", "policies of modelled kinds", f"{unmodelled[0]} may apply"))
+            gaps.append(Finding(ClusterRef(region.name), "policies of modelled kinds", f"{unmodelled[0]} may apply"))
         elif missing:
             uncovered = format_list(direction.value for direction in missing)
             violations.append(
                 Finding(
-                    f"cluster {region.name}",
+                    ClusterRef(region.name),
                     f"ingress and egress policy that selects the database pods of {region.name}",
                     _describe_mismatch(plan, world, local, region.name)
                     or f"none of {len(local)} policies selects them for {uncovered}",

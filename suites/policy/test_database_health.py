@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import replace
 
-from meshproof import requirement
+from meshproof import PodRef, RegionRef, requirement
 from meshproof.analysis.formation.membership import OK, check_links, check_live_nodes, check_read_after_write
 from meshproof.analysis.policy.judges.flows import enforcing_regions
 from meshproof.model.facts import (
@@ -37,7 +37,7 @@ def test_readiness_probes_pass(
     for pod in workloads.pods:
         responses = by_pod.get((pod.region, pod.name), [])
         failures = [response for response in responses if response.status != OK]
-        subject = f"{pod.region}/{pod.name}"
+        subject = PodRef(pod.region, pod.name)
         if not pod.ready and responses and not failures:
             observed = "not Ready, although its health endpoints respond to other pods"
             violations.append(Finding(subject, "Ready", observed, _KUBELET_BLOCKED, Layer.POLICY))
@@ -92,7 +92,11 @@ def _enforcement_gaps(plan: Plan, enforcement: Enforcement) -> list[Finding]:
     """Return a gap for each region without a confirmed denial."""
     enforced = enforcing_regions(plan, enforcement)
     return [
-        Finding(f"policy of {region.name}", "a denied probe as evidence of enforcement", "no denial was confirmed")
+        Finding(
+            "policy of " + RegionRef(region.name),
+            "a denied probe as evidence of enforcement",
+            "no denial was confirmed",
+        )
         for region in plan.regions
         if region.name not in enforced
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import replace
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.judges.access_table import render_access_table
 from meshproof.analysis.policy.judges.closed_world import remainder_findings
@@ -65,7 +65,9 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
     without_listeners = {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
     open_ports, scan_gaps = _sweep_findings(plan, enforcement, predictor)
     required: dict[Hashable, str] = {
-        (a, b, protocol): f"undeclared {protocol} ports, {DATABASE} pods of {a} -> {DATABASE} pods of {b}"
+        (a, b, protocol): PathRef(
+            f"undeclared {protocol} ports, {DATABASE} pods of " + RegionRef(a), f"{DATABASE} pods of " + RegionRef(b)
+        )
         for a in names
         for b in names
         for protocol in (("TCP",) if b in without_listeners else ("TCP", "UDP"))
@@ -97,7 +99,9 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
     names = [region.name for region in plan.regions]
     required: dict[Hashable, str] = {
-        (a, b, port): f"TCP {port}, pods of {a} without a role -> {DATABASE} pods of {b}"
+        (a, b, port): PathRef(
+            f"TCP {port}, pods of " + RegionRef(a) + " without a role", f"{DATABASE} pods of " + RegionRef(b)
+        )
         for a in names
         for b in names
         for port in database_of(plan).ports
@@ -130,12 +134,14 @@ def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement
     """Verify that egress from database pods is limited to the declared roles and DNS (NET-POL-013)."""
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.EGRESS)
     required: dict[Hashable, str] = {
-        (region.name, PeerKind.NO_ROLE): f"{DATABASE} pods of {region.name} -> pods without a role"
+        (region.name, PeerKind.NO_ROLE): PathRef(f"{DATABASE} pods of " + RegionRef(region.name), "pods without a role")
         for region in plan.regions
     }
     if plan.egress:
         required |= {
-            (region.name, PeerKind.OUTSIDE): f"{DATABASE} pods of {region.name} -> external host {plan.egress.address}"
+            (region.name, PeerKind.OUTSIDE): PathRef(
+                f"{DATABASE} pods of " + RegionRef(region.name), f"external host {plan.egress.address}"
+            )
             for region in plan.regions
         }
     return check_denied(
@@ -177,7 +183,7 @@ def _sctp_warnings(enforcement: Enforcement) -> Iterator[str]:
 def _ipv6_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
     for region in () if plan.dual_stack else enforcement.ipv6 or ():
         observed = "their IPv6 addresses were not probed: set regions[].ipv6_pod_cidr"
-        yield Finding(f"pods of {region}", "probes of every IP family", observed)
+        yield Finding("pods of " + RegionRef(region), "probes of every IP family", observed)
 
 
 def _spoofing_warnings(enforcement: Enforcement) -> Iterator[str]:
@@ -232,7 +238,7 @@ def _sweep_findings(
                 f"{pluralize(len(undeclared), 'undeclared port')} open in a sweep of {_describe_sweep(sweep)}: {ports}"
             )
             finding = Finding(
-                f"{describe_participant(source)} -> {describe_participant(target)}",
+                PathRef(describe_participant(source), describe_participant(target)),
                 "only declared ports to be open",
                 detail,
             )
@@ -246,7 +252,7 @@ def _sweep_findings(
 def _sweep_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
     yield from gap_findings((gap for gap in enforcement.gaps if gap.parts == ("sweeps",)), "sweeps")
     for sweep, source, target, allowed in _sweeps(plan, enforcement):
-        subject = f"{describe_participant(source)} -> {describe_participant(target)}, {_describe_sweep(sweep)}"
+        subject = PathRef(describe_participant(source), describe_participant(target) + f", {_describe_sweep(sweep)}")
         if sweep.undecided:
             detail = (
                 f"no result for {pluralize(len(sweep.undecided), 'port')}: {format_list(_port_ranges(sweep.undecided))}"

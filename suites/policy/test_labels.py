@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from meshproof import requirement
+from meshproof import PodRef, RegionRef, requirement
 from meshproof.analysis.policy.judges.intent import database_pods, intent_of
 from meshproof.model.facts import (
     Policies,
@@ -36,7 +36,7 @@ def test_database_pods_have_region_label(plan: Plan, policies: Policies) -> Verd
             cause = "the pod has not been recreated from the current template"
             violations.append(
                 Finding(
-                    f"{pod.region}/{pod.name}",
+                    PodRef(pod.region, pod.name),
                     _format_labels(expected),
                     format_list(mismatches),
                     cause if _template_matches(pod, expected) else None,
@@ -46,13 +46,13 @@ def test_database_pods_have_region_label(plan: Plan, policies: Policies) -> Verd
             continue  # an operator's custom resource has no template of a known form
         if pod.template_labels is None:
             gaps.append(
-                Finding(f"{pod.region}/{pod.name}", "a readable pod template", "its template could not be read")
+                Finding(PodRef(pod.region, pod.name), "a readable pod template", "its template could not be read")
             )
         elif mismatches := _label_mismatches(expected, dict(pod.template_labels)):
             templates.setdefault((pod.region, tuple(mismatches)), []).append(pod.name)
     violations += [
         Finding(
-            f"the template of {format_list(sorted(names))} in {region}",
+            f"the template of {format_list(sorted(names))} in " + RegionRef(region),
             _format_labels(intent.labels(DATABASE, region)),
             format_list(mismatches),
             "labels that are not in the template are lost when a pod is recreated",
@@ -62,7 +62,7 @@ def test_database_pods_have_region_label(plan: Plan, policies: Policies) -> Verd
     regions = {pod.region for pod in pods.values()}
     if not gaps:
         gaps += [
-            Finding(f"database pods of {region.name}", "to be listed", "no pod has a planned name")
+            Finding("database pods of " + RegionRef(region.name), "to be listed", "no pod has a planned name")
             for region in plan.regions
             if region.name not in regions
         ]

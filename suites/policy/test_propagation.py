@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.analysis.policy.judges.flows import (
     check_allowed,
     flow_subject,
@@ -54,7 +54,9 @@ def test_pods_without_a_role_connect(plan: Plan, policies: Policies, enforcement
         expected="pods without a role reach each other across clusters on every probed port",
         key=lambda flow: (flow.source.region, flow.target.region),
         required={
-            (a.name, b.name): f"pods of {a.name} without a role -> pods of {b.name} without a role"
+            (a.name, b.name): PathRef(
+                "pods of " + RegionRef(a.name) + " without a role", "pods of " + RegionRef(b.name) + " without a role"
+            )
             for a, b in plan.ordered_pairs()
         },
         what="cross-cluster probes between pods without a role",

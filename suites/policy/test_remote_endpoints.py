@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from meshproof import requirement
+from meshproof import RegionRef, requirement
 from meshproof.analysis.policy.judges.intent import database_pods
 from meshproof.model.facts import (
     Policies,
@@ -39,7 +39,7 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
     examined = 0
     for local, remote in plan.ordered_pairs():
         views = remotes.get((local.name, remote.name), [])
-        subject = f"engine of {local.name}, pods of {remote.name}"
+        subject = "engine of " + RegionRef(local.name) + ", pods of " + RegionRef(remote.name)
         if not views:
             if local.name not in unread:
                 cause = "the policy engine has only local endpoints, so remote pods match no selector"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import product
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.analysis.policy.judges.flows import flow_subject, format_flows, group_by_peers
 from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.analysis.policy.judges.predicted import PolicyPredictor
@@ -61,7 +61,11 @@ def check_removal(plan: Plan, policies: Policies, removal: PolicyRemoval) -> Ver
                 for problem, flows in by_problem.items()
                 for group in group_by_peers(flows).values()
             ),
-            *(Finding(" -> ".join(pair), "to be probed", "not probed") for pair in pairs if pair not in probed),
+            *(
+                Finding(PathRef(*map(RegionRef, pair)), "to be probed", "not probed")
+                for pair in pairs
+                if pair not in probed
+            ),
         ],
         measured="all denied under the policy and allowed after its deletion",
     )

@@ -9,7 +9,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 from itertools import product
 
-from meshproof import requirement
+from meshproof import ObjectRef, requirement
 from meshproof.analysis.policy.decide import dead_rules
 from meshproof.analysis.policy.judges.intent import database_pods, intent_of
 from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, World
@@ -111,7 +111,7 @@ def _findings(dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:
     for (cluster, policy, explanation), rules in by_policy.items():
         prefix = f"{format_list(rules)}: " if all(rules) else ""
         cause = "the rule never matches, so its traffic falls to other rules or the default deny" if prefix else None
-        yield Finding(f"{cluster}: {policy}", expected, f"{prefix}{explanation}", cause)
+        yield Finding(ObjectRef(cluster, policy), expected, f"{prefix}{explanation}", cause)
 
 
 def _split_path(rule: str) -> tuple[str, str]:

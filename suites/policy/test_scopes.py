@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from meshproof import requirement
+from meshproof import ObjectRef, requirement
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from meshproof.analysis.policy.judges.intent import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.model import Endpoint, World
@@ -50,7 +50,9 @@ class _PeerSelector:
 
     @property
     def subject(self) -> str:
-        return f"{self.policy.region}: {self.policy.kind} {self.policy.name}, {self.section} rule {self.number}"
+        return ObjectRef(
+            self.policy.region, f"{self.policy.kind} {self.policy.name}, {self.section} rule {self.number}"
+        )
 
     def values(self, key: str) -> frozenset[str] | None:
         """Return the values listed for a label: empty if it is tested without `In`, None if it is not tested."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from meshproof import requirement
+from meshproof import PathRef, PodRef, RegionRef, requirement
 from meshproof.analysis.reachability.localization import count_cells, localize, localize_connections
 from meshproof.analysis.reachability.performance import rtt_limits
 from meshproof.analysis.reachability.service_samples import check_samples
@@ -40,12 +40,12 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     violations = violations or failing  # a fault on the path to a pod also shows through the Service
     answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
     failures = {
-        (qualify_name((each.pair.target[0], each.pod)), each.port, each.pair.source[0]): _shortfall(each)
+        (PodRef(each.pair.target[0], each.pod), each.port, each.pair.source[0]): _shortfall(each)
         for each in database_ports.exchanges
         if _shortfall(each) and not each.size_dependent
     }
     gaps += (
-        Finding(f"{source} -> {pod}", "a response", f"port {port}: {outcome}")
+        Finding(PathRef(RegionRef(source), pod), "a response", f"port {port}: {outcome}")
         for (pod, port, source), outcome in failures.items()
     )
     small = sorted(
@@ -137,10 +137,10 @@ def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Ve
     violations = []
     for node, found in wrong.items():
         first = found[0]
-        targets = format_list(sorted({qualify_name((each.pair.target[0], each.pod)) for each in found}))
+        targets = format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in found}))
         violations.append(
             Finding(
-                f"{qualify_name(node)} -> {targets}",
+                PathRef(qualify_name(node), targets),
                 first.reference if "dev " in first.reference else "a route that forwards",
                 f"the route {f'from {first.origin} ' if first.origin else ''}to {first.address} "
                 f"port {format_list(first.ports)} is {first.route}",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     EgressProbe,
@@ -25,7 +25,7 @@ def test_pods_reach_the_internet(plan: Plan, inventory: Inventory, paths: Paths)
     violations: list[Finding] = []
     conclusive = [probe for probe in paths.egress if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     for probe in conclusive:
-        subject = f"{describe_endpoint(probe.source)} -> {probe.address}:{probe.port}"
+        subject = PathRef(describe_endpoint(probe.source), f"{probe.address}:{probe.port}")
         node_ip = nodes.get((probe.source.region, probe.source.node))
         if probe.outcome is not ProbeOutcome.OPEN:
             detail = f" ({probe.detail})" if probe.detail else ""
@@ -57,7 +57,7 @@ def test_pods_reach_the_internet(plan: Plan, inventory: Inventory, paths: Paths)
             ),
             *(
                 Finding(
-                    f"{describe_endpoint(probe.source)} -> {probe.address}",
+                    PathRef(describe_endpoint(probe.source), probe.address),
                     "a source address",
                     "the target reported none",
                 )
@@ -65,7 +65,7 @@ def test_pods_reach_the_internet(plan: Plan, inventory: Inventory, paths: Paths)
                 if probe.outcome is ProbeOutcome.OPEN and probe.seen_source is None
             ),
             *(
-                Finding(f"pods of {region.name}", "an egress probe", "not probed")
+                Finding("pods of " + RegionRef(region.name), "an egress probe", "not probed")
                 for region in plan.regions
                 if region.name not in probed
             ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import requirement
+from meshproof import ClusterRef, requirement
 from meshproof.model.facts import (
     Inventory,
 )
@@ -27,7 +27,7 @@ def test_no_test_pods_are_left_behind(plan: Plan, inventory: Inventory) -> Verdi
         what="clusters",
         measured=f"{len(inventory.leftover_pods)} left over, {len(inventory.pods)} pods listed",
         violations=[
-            Finding(f"cluster {region}", "no leftover pods", f"{len(names)} left over: {format_list(sorted(names))}")
+            Finding(ClusterRef(region), "no leftover pods", f"{len(names)} left over: {format_list(sorted(names))}")
             for region, names in sorted(by_region.items())
         ],
         gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, known, "its pods"),

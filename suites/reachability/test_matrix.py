@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from operator import itemgetter
 
-from meshproof import requirement
+from meshproof import ClusterRef, PathRef, RegionRef, requirement
 from meshproof.analysis.reachability.matrix import (
     DIRECT_PATH_TTL,
     MatrixView,
@@ -95,7 +95,7 @@ def check_each_family(
 
 def _mark(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Give IPv6 findings their own subjects, so that a waiver can cover one family."""
-    return tuple(replace(each, subject=f"{each.subject} (IPv6)") for each in findings)
+    return tuple(replace(each, subject=each.subject + " (IPv6)") for each in findings)
 
 
 def _gaps(verdict: Verdict) -> tuple[Finding, ...]:
@@ -119,7 +119,7 @@ def check_between_clusters(plan: Plan, matrix: ReachabilityMatrix, protocol: Pro
             *view.inconclusive_gaps(tally),
             *view.coverage_gaps(tally, plan),
             *(
-                Finding(f"{a.name} -> {b.name}", f"{protocol.value.upper()} probes", "not probed")
+                Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), f"{protocol.value.upper()} probes", "not probed")
                 for a, b in plan.ordered_pairs()
                 if (a.name, b.name) not in probed
             ),
@@ -147,7 +147,7 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
             *view.agent_gaps(),
             *(finding for tally in tallies for finding in view.sampling_gaps(tally, plan)),
             *(
-                Finding(f"cluster {region.name}", "probes between its nodes", "not probed")
+                Finding(ClusterRef(region.name), "probes between its nodes", "not probed")
                 for region in plan.regions
                 if region.node_count > 1 and region.name not in probed
             ),
@@ -180,8 +180,9 @@ def check_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
         violations=truncate(
             [
                 Finding(
-                    f"{describe_members(sources, all_nodes, 'nodes')} "
-                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
+                    PathRef(
+                        describe_members(sources, all_nodes, "nodes"), describe_members(targets, all_nodes, "nodes")
+                    ),
                     "at least one successful probe between their pods",
                     "no probe succeeded over any protocol",
                     view.underlay_hint({(a, b) for a in sources for b in targets}),
@@ -194,14 +195,15 @@ def check_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
             *gap_findings([*inventory.gaps, *matrix.gaps]),
             *view.agent_gaps(),
             *(
-                Finding(f"node {qualify_name(node)}", "a probe pod on the node", "no probe pod")
+                Finding("node " + qualify_name(node), "a probe pod on the node", "no probe pod")
                 for node in planned_nodes
                 if node not in probed
             ),
             *(
                 Finding(
-                    f"{describe_members(sources, all_nodes, 'nodes')} "
-                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
+                    PathRef(
+                        describe_members(sources, all_nodes, "nodes"), describe_members(targets, all_nodes, "nodes")
+                    ),
                     "a conclusive probe",
                     "all probes were inconclusive",
                 )
@@ -236,7 +238,7 @@ def test_tunnel_has_no_extra_hops(plan: Plan, reachability: ReachabilityMatrix) 
             by_ttl[ttl].append(target)
         violations += [
             Finding(
-                f"{view.describe(sources)} -> {view.describe(targets)}",
+                PathRef(view.describe(sources), view.describe(targets)),
                 f"echo replies with TTL {baseline}, as within a cluster",
                 f"TTL {ttl}",
                 "extra hops: packets are routed through a gateway instead of a node-to-node tunnel"

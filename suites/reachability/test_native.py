@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import requirement
+from meshproof import RegionRef, requirement
 from meshproof.analysis.reachability.matrix import DIRECT_PATH_TTL
 from meshproof.model.facts import (
     ProbeProtocol,
@@ -41,7 +41,7 @@ def test_native_routing_has_no_extra_hops(plan: Plan, reachability: Reachability
         measured=format_values((ttl for pair in measured for ttl in observed[pair]), "TTL"),
         violations=[
             Finding(
-                f"pods of {format_list(sorted(pair))}",
+                "pods of " + format_list(map(RegionRef, sorted(pair))),
                 f"echo replies with TTL {min(expected[pair])} or more",
                 f"TTL {min(observed[pair])}",
                 "a VPC route sends the pod CIDR through a gateway or another node",
@@ -52,7 +52,11 @@ def test_native_routing_has_no_extra_hops(plan: Plan, reachability: Reachability
         gaps=[
             *gap_findings(reachability.gaps),
             *(
-                Finding(format_list(sorted(pair)), "an echo between pods and a traceroute between nodes", "no reply")
+                Finding(
+                    format_list(map(RegionRef, sorted(pair))),
+                    "an echo between pods and a traceroute between nodes",
+                    "no reply",
+                )
                 for pair in observed
                 if pair not in measured
             ),

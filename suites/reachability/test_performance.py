@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 from statistics import median
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.analysis.reachability.localization import localize
 from meshproof.analysis.reachability.node_pairs import (
     group_by_regions,
@@ -238,13 +238,13 @@ def _mbit(bytes_per_second: float) -> str:
 
 
 def _subject(pair: RegionPairPerformance) -> str:
-    return f"{pair.source_region} -> {pair.target_region}"
+    return PathRef(RegionRef(pair.source_region), RegionRef(pair.target_region))
 
 
 def _unmeasured(plan: Plan, pairs: Iterable[RegionPairPerformance]) -> list[Finding]:
     measured = {(pair.source_region, pair.target_region) for pair in pairs}
     return [
-        Finding(f"{a.name} -> {b.name}", "a measurement", "not measured")
+        Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a measurement", "not measured")
         for a, b in plan.ordered_pairs()
         if (a.name, b.name) not in measured
     ]

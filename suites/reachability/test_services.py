@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.model.cidr import find_overlaps
 from meshproof.model.facts import (
     Paths,
@@ -47,7 +47,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
         ),
         violations=[
             Finding(
-                f"{format_list(sorted(sources))} -> kube-dns of {target}",
+                PathRef(format_list(sorted(sources)), "kube-dns of " + RegionRef(target)),
                 "a DNS response",
                 problem,
                 "no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",
@@ -57,7 +57,10 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
         ]
         + [
             Finding(
-                f"{describe_endpoint(probe.source)} -> kube-dns of {probe.target_region} ({probe.address}:53)",
+                PathRef(
+                    describe_endpoint(probe.source),
+                    "kube-dns of " + RegionRef(probe.target_region) + f" ({probe.address}:53)",
+                ),
                 f"a response from {probe.target_region}",
                 f"answered by the DNS of {probe.answered_by}",
                 "the ClusterIP is routed or translated to another cluster",
@@ -69,7 +72,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
             *gap_findings(paths.gaps, "services"),
             *(
                 Finding(
-                    f"{describe_endpoint(probe.source)} -> kube-dns of {probe.target_region}",
+                    PathRef(describe_endpoint(probe.source), "kube-dns of " + RegionRef(probe.target_region)),
                     "a conclusive query",
                     probe.detail,
                 )
@@ -77,7 +80,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
                 if probe.outcome is ProbeOutcome.INCONCLUSIVE
             ),
             *(
-                Finding(f"{a.name} -> kube-dns of {b.name}", "a query", "not queried")
+                Finding(PathRef(RegionRef(a.name), "kube-dns of " + RegionRef(b.name)), "a query", "not queried")
                 for a, b in plan.ordered_pairs()
                 if (a.name, b.name) not in probed
             ),
@@ -133,14 +136,14 @@ def _judge_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
         what="queries to kube-dns ClusterIPs",
         measured=format_groups(((probe.source.region, probe.answered_by) for probe in conclusive), "answered by"),
         violations=[
-            Finding(f"{format_list(sorted(sources))} -> {target}", "a response from the local DNS", observed, cause)
+            Finding(PathRef(format_list(sorted(sources)), target), "a response from the local DNS", observed, cause)
             for sources, failures in group_by_location(failed)
             for target, observed, cause in failures
         ],
         gaps=[
             *gap_findings(paths.gaps, "services"),
             *(
-                Finding(f"pods of {region}", "an attributable response", reason)
+                Finding("pods of " + RegionRef(region), "an attributable response", reason)
                 for region, reason in sorted(inconclusive)
             ),
             *missing_region_gaps(plan, probed, "a DNS response"),

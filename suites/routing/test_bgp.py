@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof import requirement
+from meshproof import ClusterRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.bgp import (
     describe_state,
     down_cause,
@@ -54,13 +54,13 @@ def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, rou
         measured=f"{meshed.total()} of {len(routing.sessions)} BGP sessions are mesh sessions",
         violations=[
             *(
-                Finding(f"cluster {region}", "node-to-node mesh disabled", "nodeToNodeMeshEnabled is true or unset")
+                Finding(ClusterRef(region), "node-to-node mesh disabled", "nodeToNodeMeshEnabled is true or unset")
                 for region, identity in identities.items()
                 if identity.full_node_mesh
             ),
             *(
                 Finding(
-                    f"node {qualify_name(node)}",
+                    "node " + qualify_name(node),
                     "sessions with route reflectors only",
                     pluralize(number, "mesh session"),
                 )
@@ -71,7 +71,7 @@ def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, rou
             *gap_findings([*configuration.gaps, *routing.gaps]),
             *identity_gaps(plan, configuration),
             *(
-                Finding(f"cluster {region}", "nodeToNodeMeshEnabled to be observed", "its value is unknown")
+                Finding(ClusterRef(region), "nodeToNodeMeshEnabled to be observed", "its value is unknown")
                 for region, identity in identities.items()
                 if identity.full_node_mesh is None
             ),
@@ -95,7 +95,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
             selector = region.route_reflector_selector or format_list(region.route_reflector_nodes)
             violations.append(
                 Finding(
-                    f"cluster {region.name}",
+                    ClusterRef(region.name),
                     f"a route reflector ({selector})",
                     f"none of its {pluralize(len(nodes), 'node')} is a route reflector",
                     "without a reflector the cluster exchanges no routes",
@@ -104,7 +104,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
         for node in reflector_nodes:
             examined += 1
             cluster_id = ids.get((node.region, node.name))
-            subject = f"reflector {qualify_name((node.region, node.name))}"
+            subject = "reflector " + qualify_name((node.region, node.name))
             if cluster_id is None:
                 cause = "a node without a cluster id does not reflect routes"
                 violations.append(Finding(subject, "a route reflector cluster id", "no cluster id", cause))
@@ -114,7 +114,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
                 violations.append(Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}"))
     violations += [
         Finding(
-            format_list(sorted(clusters)),
+            format_list(map(RegionRef, sorted(clusters))),
             "distinct route reflector cluster ids",
             f"share {cluster_id}",
             _shared_id_effect(clusters, configuration),
@@ -155,7 +155,7 @@ def test_reflectors_are_redundant(plan: Plan, inventory: Inventory) -> Verdict:
             # The subjects differ so that a waiver for a single reflector does not cover a cluster with none.
             violations.append(
                 Finding(
-                    f"single route reflector of {region.name}" if ready == 1 else f"cluster {region.name}",
+                    "single route reflector of " + RegionRef(region.name) if ready == 1 else ClusterRef(region.name),
                     pluralize(required, "Ready route reflector"),
                     f"{pluralize(ready, 'route reflector')} Ready, expected {required}",
                     "a cluster that loses its last reflector exchanges no routes",
@@ -274,7 +274,7 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
             continue
         examined += 1
         owner = owners.get(peering.peer_ip) if peering.peer_ip else None
-        subject = f"BGPPeer {peering.name} of {peering.region}"
+        subject = f"BGPPeer {peering.name} of " + RegionRef(peering.region)
         if owner is None:
             violations.append(
                 Finding(
@@ -296,7 +296,7 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
             peered[peering.region].add(owner.region)
     observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
     violations += [
-        Finding(f"cluster {region.name}", f"a peering with {other.name}", f"no BGPPeer names a {role} of {other.name}")
+        Finding(ClusterRef(region.name), f"a peering with {other.name}", f"no BGPPeer names a {role} of {other.name}")
         for region, other in plan.ordered_pairs()
         if region.name in observed and other.name in observed and other.name not in peered[region.name]
     ]
@@ -370,8 +370,10 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
         groups[replace(fault, node=fault.peer)].append(fault.node)
     return [
         Finding(
-            f"{describe_nodes([(node.region, node.name) for node in nodes], inventory)} -> "
-            f"{qualify_name((fault.peer.region, fault.peer.name))} ({fault.peer.internal_ip})",
+            PathRef(
+                describe_nodes([(node.region, node.name) for node in nodes], inventory),
+                qualify_name((fault.peer.region, fault.peer.name)) + f" ({fault.peer.internal_ip})",
+            ),
             fault.expected,
             fault.observed,
             fault.cause,
@@ -406,7 +408,7 @@ def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
     if plan.bgp is BgpTopology.FULL_MESH:
         return _node_gaps(plan, inventory)
     return [
-        Finding(f"cluster {region.name}", "a route reflector", "none of its nodes is a route reflector")
+        Finding(ClusterRef(region.name), "a route reflector", "none of its nodes is a route reflector")
         for region in plan.regions
         if not list_reflectors(plan, inventory, region.name)
     ]

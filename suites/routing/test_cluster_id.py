@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import requirement
+from meshproof import ClusterRef, RegionRef, requirement
 from meshproof.model.facts import (
     MeshConfiguration,
     MeshIdentity,
@@ -36,7 +36,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
             clusters_by_id[f"{kind} {value}"].add(name)
         violations += [
             Finding(
-                f"cluster {name}",
+                ClusterRef(name),
                 f"{kind} {value}",
                 f"{kind} {actual[kind]}" if kind in actual else f"no {kind}",
                 _mismatch_cause(planned[name], kind),
@@ -49,14 +49,14 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
         if cluster and override.as_number is not None and override.as_number != cluster.as_number:
             violations.append(
                 Finding(
-                    f"node {qualify_name((override.region, override.node))}",
+                    "node " + qualify_name((override.region, override.node)),
                     f"{AS} {cluster.as_number} of its cluster",
                     f"overridden with {AS} {override.as_number}",
                 )
             )
     violations += [
         Finding(
-            format_list(sorted(clusters)),
+            format_list(map(RegionRef, sorted(clusters))),
             "distinct identifiers",
             f"share {identity}",
             "AS path loop detection drops the routes of the other cluster"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from ipaddress import IPv4Network, collapse_addresses
 
-from meshproof import requirement
+from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.cidr import covers, overlaps
@@ -60,7 +60,7 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
         }
         for cidr, (kind, other) in remote_cidrs.items():
             examined += 1
-            subject = f"{region.name}: pool for {cidr}, the {kind} CIDR of {other.name}"
+            subject = RegionRef(region.name) + f": pool for {cidr}, the {kind} CIDR of " + RegionRef(other.name)
             matching = [pool for pool in local if pool.cidr == cidr]
             if not matching:
                 violations.append(
@@ -72,13 +72,13 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
                     )
                 )
             violations += [
-                Finding(f"{subject} ({pool.name})", expected, observed, cause, layer)
+                Finding(subject + f" ({pool.name})", expected, observed, cause, layer)
                 for pool in matching
                 for layer, expected, observed, cause in _pool_deviations(pool, _encapsulation(plan, other, addressing))
             ]
         violations += [
             Finding(
-                f"{region.name}: pool {pool.name}, {pool.cidr}",
+                ObjectRef(region.name, f"pool {pool.name}, {pool.cidr}"),
                 "disabled pools for remote CIDRs only",
                 "not a planned CIDR of a remote cluster",
                 "routes for the CIDR are imported and exported, and traffic to it is exempt from SNAT",
@@ -114,7 +114,7 @@ def test_only_local_pools_masquerade(plan: Plan, addressing: Addressing) -> Verd
         measured=format_values((pool.cidr for pool in pools if pool.nat_outgoing), "natOutgoing on"),
         violations=[
             Finding(
-                f"{pool.region}: pool {pool.name}, {pool.cidr}",
+                ObjectRef(pool.region, f"pool {pool.name}, {pool.cidr}"),
                 "natOutgoing: false outside the local pod CIDR",
                 "natOutgoing: true",
                 "traffic from the remote cluster can be masqueraded to a node IP",
@@ -134,7 +134,9 @@ def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
         pools = [pool for pool in addressing.pools if pool.region == region.name]
         exempt = all(covers(collapse_addresses(pool.cidr for pool in pools), cidr) for cidr in other.pod_cidrs)
         if any(pool.nat_outgoing for pool in pools) and not exempt:
-            subject = f"{region.name} -> {format_list(other.pod_cidrs)}, pods of {other.name}"
+            subject = PathRef(
+                RegionRef(region.name), f"{format_list(other.pod_cidrs)}, pods of " + RegionRef(other.name)
+            )
             findings.append(Finding(subject, "no SNAT", "natOutgoing applies: no IPPool covers the destination"))
     return findings
 
@@ -170,7 +172,11 @@ def test_traffic_between_clusters_is_not_masqueraded(
                 )
             elif (key, other.name) not in probed and not is_exempt and datapath.masquerades is not False:
                 gaps.append(
-                    Finding(f"{qualify_name(key)} -> {other.name}", "a source address", "no listener reported one")
+                    Finding(
+                        PathRef(qualify_name(key), RegionRef(other.name)),
+                        "a source address",
+                        "no listener reported one",
+                    )
                 )
     return conclude(
         expected="no SNAT applies to cross-cluster pod traffic",
@@ -179,13 +185,13 @@ def test_traffic_between_clusters_is_not_masqueraded(
         measured=format_values((address for _, _, address in reachability.observed_sources), "listeners saw"),
         violations=[
             *(
-                Finding(f"{format_list(sorted(map(qualify_name, affected)))} -> {cidr}", "no SNAT", observed, cause)
+                Finding(PathRef(format_list(sorted(map(qualify_name, affected))), cidr), "no SNAT", observed, cause)
                 for affected, details in group_by_location(deviations)
                 for cidr, observed, cause in details
             ),
             *(
                 Finding(
-                    f"{format_list(sorted(map(qualify_name, affected)))} -> pods of {region}",
+                    PathRef(format_list(sorted(map(qualify_name, affected))), "pods of " + RegionRef(region)),
                     "the pod IP as source address",
                     f"SNAT to {address}",
                     "the node masquerades packets before they enter the tunnel",
@@ -214,7 +220,7 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
             continue
         observed_regions.add(identity.region)
         accepted = identity.accepted_tunnel_sources
-        violations += _source_deviations(f"cluster {identity.region}", accepted, plan, inventory, identity.region)
+        violations += _source_deviations(ClusterRef(identity.region), accepted, plan, inventory, identity.region)
     observed_nodes: set[NodeKey] = set()
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
     by_deviation: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
@@ -243,7 +249,7 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
             for finding in _source_deviations("", tuple(members), plan, inventory, nodes[0][0]):
                 by_deviation[finding.expected, finding.observed, finding.cause] += nodes
     violations += [
-        Finding(f"the packet filter of {format_list(sorted(map(qualify_name, nodes)))}", expected, observed, cause)
+        Finding("the packet filter of " + format_list(sorted(map(qualify_name, nodes))), expected, observed, cause)
         for (expected, observed, cause), nodes in by_deviation.items()
     ]
     return conclude(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from meshproof import requirement
+from meshproof import ClusterRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import CANNOT_RECONNECT, cilium_kubectl, disconnection_cause
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -17,7 +17,7 @@ from meshproof.model.facts import (
     RemoteCluster,
     Service,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import describe_config, describe_nodes, gap_findings, node_gap, remote_ref
 from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import (
     NodeKey,
@@ -49,7 +49,9 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
     known = [region.name for region in plan.regions if region.name in observed]
     too_few = [
         Finding(
-            f"single {CLUSTERMESH_APISERVER} of {item.region}" if item.desired == 1 else f"cluster {item.region}",
+            f"single {CLUSTERMESH_APISERVER} of " + RegionRef(item.region)
+            if item.desired == 1
+            else ClusterRef(item.region),
             f"{RECOMMENDED_REPLICAS} ready replicas of {CLUSTERMESH_APISERVER}",
             f"{item.ready or 0} of {item.desired} replicas ready, expected {RECOMMENDED_REPLICAS}",
             "remote clusters receive no updates while no replica is running",
@@ -75,7 +77,7 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
         measured=format_groups(desired.items(), "desired replicas"),
         violations=[
             Finding(
-                f"cluster {name}",
+                ClusterRef(name),
                 f"a running {CLUSTERMESH_APISERVER}",
                 "0 replicas desired" if name in desired else f"{CLUSTERMESH_APISERVER} not found",
                 "remote clusters receive no updates from this cluster",
@@ -86,7 +88,7 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
         + too_few
         + [
             Finding(
-                f"cluster {name}",
+                ClusterRef(name),
                 f"ready replicas of {CLUSTERMESH_APISERVER} on {RECOMMENDED_REPLICAS} nodes",
                 f"all ready replicas are on {format_list(hosts[name])}",
                 "the chart only prefers different nodes; if this one fails, remote clusters receive no updates",
@@ -96,7 +98,7 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
         ],
         gaps=[
             *(
-                Finding(f"cluster {name}", f"the nodes of {CLUSTERMESH_APISERVER}", "no ready pod was listed")
+                Finding(ClusterRef(name), f"the nodes of {CLUSTERMESH_APISERVER}", "no ready pod was listed")
                 for name in replicated
                 if not hosts[name]
             ),
@@ -104,7 +106,7 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
             *missing_region_gaps(plan, known, f"its {CLUSTERMESH_APISERVER}"),
             *(
                 Finding(
-                    f"cluster {name}", f"replicas of {CLUSTERMESH_APISERVER} to be observed", "replica count unknown"
+                    ClusterRef(name), f"replicas of {CLUSTERMESH_APISERVER} to be observed", "replica count unknown"
                 )
                 for name in known
                 if name in desired and desired[name] is None
@@ -135,7 +137,7 @@ def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Compon
         measured=format_counts((region for (region, _), agent in agents.items() if agent.healthy), "healthy in"),
         violations=[
             Finding(
-                f"agent on {describe_nodes(affected, inventory)}",
+                "agent on " + describe_nodes(affected, inventory),
                 "connected to its own cluster's control plane",
                 message,
                 "without its API server, an agent keeps its state but receives no updates",
@@ -196,7 +198,7 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
         measured=format_groups(((link.remote, link.nodes) for link in federation.remotes), "synchronized nodes"),
         violations=[
             Finding(
-                f"{describe_nodes(nodes, inventory)} -> {remote}",
+                PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote)),
                 "connected, ready and synchronized",
                 problem + (f": {messages[remote, problem]}" if messages[remote, problem] else ""),
                 disconnection_cause(messages[remote, problem])
@@ -217,7 +219,7 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
             *gap_findings(gap for gap in federation.gaps if "reconnects" in gap.parts),
             *(
                 Finding(
-                    f"KVStoreMesh of {region} -> {remote}",
+                    PathRef("KVStoreMesh of " + RegionRef(region), remote_ref(plan, remote)),
                     "its connection to be observed",
                     next((gap.error for gap in federation.gaps if gap.region == region), "not reported"),
                 )
@@ -249,7 +251,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
     for setting in settings:
         remote = regions[setting.remote]
         subject, expected = (
-            f"{setting.region}: configuration for {setting.remote}",
+            describe_config(plan, setting),
             f"addresses of nodes of {remote.name}",
         )
         for address in setting.addresses:
@@ -273,7 +275,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
             if remote.name in listed_services:
                 violations.append(
                     Finding(
-                        f"cluster {remote.name}",
+                        ClusterRef(remote.name),
                         f"a Service {CLUSTERMESH_APISERVER}",
                         f"{CLUSTERMESH_APISERVER} not found",
                     )

@@ -9,7 +9,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
-from meshproof import requirement
+from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.routing.expected import (
     RemoteBlock,
     address_hosts,
@@ -138,7 +138,7 @@ def test_next_hop_is_block_owner(
             *fib.gaps,
             *(
                 Finding(
-                    f"{describe_nodes(nodes, inventory)} -> {fib.describe_blocks(blocks)}",
+                    PathRef(describe_nodes(nodes, inventory), fib.describe_blocks(blocks)),
                     "the next hop to be observed",
                     "the tunnel endpoint, the BGP next hop or the owner of the block is unknown",
                 )
@@ -188,7 +188,7 @@ def test_remote_routes_use_the_tunnel(
         gaps=[
             *fib.gaps,
             *(
-                Finding(f"device {device} of {qualify_name((region, node))}", "a known type", "not in the device list")
+                Finding(f"device {device} of " + qualify_name((region, node)), "a known type", "not in the device list")
                 for region, node, device in unknown
             ),
         ],
@@ -208,7 +208,7 @@ def test_nodes_have_routes_to_remote_services(
     advertised = {identity.region: identity.advertised_service_cidrs for identity in configuration.identities}
     violations = [
         Finding(
-            f"cluster {region.name}",
+            ClusterRef(region.name),
             f"to advertise {region.service_cidr}",
             f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
             layer=Layer.RIB,
@@ -255,7 +255,10 @@ def test_nodes_have_routes_to_remote_services(
             planned = plan.region(region_name)
             violations.append(
                 Finding(
-                    f"{describe_nodes(nodes, inventory)} -> {planned.service_cidr}, service CIDR of {region_name}",
+                    PathRef(
+                        describe_nodes(nodes, inventory),
+                        f"{planned.service_cidr}, service CIDR of " + RegionRef(region_name),
+                    ),
                     f"a route to a node of {region_name}",
                     problem,
                     layer=Layer.RIB if planned.service_cidr not in advertised.get(region_name, ()) else None,
@@ -296,7 +299,7 @@ def _judge_no_service_routes(
                 description = (
                     f"a route via {hops}" if hops else f"a route on {format_list(name for _, name in route.gateways)}"
                 )
-                target = f"{route.prefix}, in the service CIDR of {format_list(owners)}"
+                target = f"{route.prefix}, in the service CIDR of " + format_list(map(RegionRef, owners))
                 deviations += product(holders, [(target, description)])
     return conclude(
         expected="no cluster advertises its service CIDR, and no node has a route to a remote service CIDR",
@@ -306,7 +309,7 @@ def _judge_no_service_routes(
         violations=[
             *(
                 Finding(
-                    f"cluster {identity.region}",
+                    ClusterRef(identity.region),
                     "to advertise no service CIDR",
                     f"advertises {format_list(identity.advertised_service_cidrs)}",
                 )
@@ -315,7 +318,7 @@ def _judge_no_service_routes(
             ),
             *(
                 Finding(
-                    f"{describe_nodes(affected, inventory)} -> {target}",
+                    PathRef(describe_nodes(affected, inventory), target),
                     "no route: each node translates ClusterIPs locally",
                     description,
                     "the route can divert traffic for a local Service to another cluster",
@@ -353,7 +356,7 @@ def test_local_service_cidr_has_no_bgp_route(plan: Plan, inventory: Inventory, f
         measured=format_values(cidrs.values(), f"{len(forwarding.routes)} routes compared with"),
         violations=[
             Finding(
-                f"{describe_nodes(affected, inventory)} -> {prefix}",
+                PathRef(describe_nodes(affected, inventory), prefix),
                 "no route from BGP",
                 f"{kind} route installed by the BGP daemon",
                 "BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
@@ -395,7 +398,7 @@ def test_only_planned_prefixes_are_exchanged(
         measured=format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
         violations=[
             Finding(
-                f"{prefix} on {describe_nodes(nodes, inventory)}",
+                f"{prefix} on " + describe_nodes(nodes, inventory),
                 "not advertised",
                 f"{reason}; {origin}, learned from "
                 + (
@@ -449,7 +452,7 @@ def test_best_paths_are_direct(plan: Plan, inventory: Inventory, addressing: Add
             by_path[owner, path].append(prefix)
         violations += [
             Finding(
-                f"{describe_nodes(nodes, inventory)} -> {format_list(sorted(prefixes))}, {owner}",
+                PathRef(describe_nodes(nodes, inventory), f"{format_list(sorted(prefixes))}, " + RegionRef(owner)),
                 "an AS path of length 1, or an empty one within an AS",
                 f"AS path {' '.join(map(str, path)) or 'empty'}",
                 "the direct session is Established, but its route is filtered or less preferred than the transit path",
@@ -701,7 +704,7 @@ class _Fib:
                 layers = {locate(group[0], block) for group in alike for block in blocks}
                 findings.append(
                     Finding(
-                        f"{describe_nodes(nodes, self.inventory)} -> {self.describe_blocks(blocks)}",
+                        PathRef(describe_nodes(nodes, self.inventory), self.describe_blocks(blocks)),
                         expected,
                         problem,
                         explain(nodes, blocks, problem),
@@ -717,8 +720,10 @@ class _Fib:
             block.cidr for block in self.addressing.blocks if block.region == region and block.node is not None
         }
         if len(blocks) > 1 and {block.cidr for block in blocks} >= all_cidrs:
-            return f"all {len(blocks)} blocks of {region} ({format_list(sorted(block.cidr for block in blocks))})"
-        return format_list(f"{block.cidr} ({format_list(block.owners)})" for block in blocks)
+            cidrs = format_list(sorted(block.cidr for block in blocks))
+            return f"all {len(blocks)} blocks of " + RegionRef(region) + f" ({cidrs})"
+        text = format_list(f"{block.cidr} ({format_list(block.owners)})" for block in blocks)
+        return Subject(text, *(NodeRef(block.region, owner) for block in blocks for owner in block.owners))
 
     def describe_host(self, address: IPv4Address) -> str:
         """Format an underlay address with its node name."""
@@ -896,7 +901,7 @@ def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
         what=f"routes to remote {kind} CIDRs",
         measured=format_groups((region, cidr) for (region, _), cidr in required),
         violations=[
-            Finding(f"{describe_nodes(affected, inventory)} -> {cidr}", "a route to a gateway", problem)
+            Finding(PathRef(describe_nodes(affected, inventory), cidr), "a route to a gateway", problem)
             for affected, details in group_by_location(problems)
             for cidr, problem in details
         ],

@@ -18,7 +18,7 @@ from meshproof.model.facts import (
     KnownNode,
     Node,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings
+from meshproof.model.facts.findings import describe_nodes, gap_findings, remote_ref
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
 from meshproof.model.measurements import format_groups
@@ -74,7 +74,7 @@ def test_remote_nodes_are_synchronized(
         what="remote node entries",
         measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
         violations=[
-            Finding(f"agents on {describe_nodes(agents, inventory)}: node {target}", expected, observed, cause)
+            Finding("agents on " + describe_nodes(agents, inventory) + ": node " + target, expected, observed, cause)
             for agents, failures in group_by_location(deviations)
             for target, expected, observed, cause in failures
         ],
@@ -115,7 +115,7 @@ def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, fede
         what="remote tunnel peers",
         measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
         violations=[
-            Finding(f"agents on {describe_nodes(agents, inventory)}", expected, observed, cause)
+            Finding("agents on " + describe_nodes(agents, inventory), expected, observed, cause)
             for agents, failures in group_by_location(deviations)
             for observed, expected, cause in failures
         ],
@@ -164,19 +164,24 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
         what="per-cluster identity lists of agents",
         measured=format_groups(((item.cluster, item.identities) for item in federation.identities), "identity count"),
         violations=[
-            Finding(f"agents on {describe_nodes(agents, inventory)}: {cluster}", expected, observed, cause)
+            Finding(
+                "agents on " + describe_nodes(agents, inventory) + ": " + remote_ref(plan, cluster),
+                expected,
+                observed,
+                cause,
+            )
             for agents, failures in group_by_location(deviations)
             for cluster, expected, observed, cause in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),
             *agent_gaps(nodes, set(known), "the agent's identity list", federation),
-            *_unconfirmed_shortfalls(federation),
+            *_unconfirmed_shortfalls(plan, federation),
         ],
     )
 
 
-def _unconfirmed_shortfalls(federation: Federation) -> Iterator[Finding]:
+def _unconfirmed_shortfalls(plan: Plan, federation: Federation) -> Iterator[Finding]:
     """Yield a gap for each agent with fewer identities than another, unless a second sample rules out churn."""
     highest: defaultdict[str, int] = defaultdict(int)
     for item in federation.identities:
@@ -184,7 +189,7 @@ def _unconfirmed_shortfalls(federation: Federation) -> Iterator[Finding]:
     for item in federation.identities:
         if item.missing is None and item.identities < highest[item.cluster]:
             yield Finding(
-                f"agent on {qualify_name((item.region, item.node))}: {item.cluster}",
+                "agent on " + qualify_name((item.region, item.node)) + ": " + remote_ref(plan, item.cluster),
                 "as many identities as other agents list",
                 f"{item.identities} of {highest[item.cluster]}, in a single sample",
             )

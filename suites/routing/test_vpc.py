@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import requirement
+from meshproof import NodeRef, ObjectRef, requirement
 from meshproof.analysis.underlay.gateways import (
     describe_route,
 )
@@ -46,11 +46,11 @@ def test_vpc_routes_pod_cidrs_to_nodes(
     for table, block in blocks:
         address = addresses.get((block.region, block.node or ""))
         if address is None:
-            gaps.append(Finding(f"node {block.region}/{block.node}", "an InternalIP", "none was observed"))
+            gaps.append(Finding("node " + NodeRef(block.region, block.node), "an InternalIP", "none was observed"))
             continue
         violations += (
             Finding(
-                f"{block.region}: route table {table.name}, {part}",
+                ObjectRef(block.region, f"route table {table.name}, {part}"),
                 f"a route to {block.node} ({address})",
                 describe_route(route) if route else "no route",
             )

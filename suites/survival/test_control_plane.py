@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import pairwise
 
-from meshproof import requirement
+from meshproof import PathRef, PodRef, RegionRef, requirement
 from meshproof.analysis.survival.availability import (
     AccessType,
     Availability,
@@ -31,7 +31,7 @@ from meshproof.model.facts.operation import Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.facts.workloads import DatabasePod
 from meshproof.model.fleet import OutageMode
-from meshproof.model.formatting import format_list, pluralize, qualify_name
+from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Verdict
 
@@ -78,13 +78,13 @@ def test_healthy_regions_do_not_restart(plan: Plan, outages: Sequence[Outage]) -
             if not before or region not in regions_after:
                 when = "before" if not before else "after"
                 observed = f"no database pod listed {when} the outage"
-                gaps.append(Finding(f"{outage.name}: {region}", "database pods", observed))
+                gaps.append(Finding(outage.about(RegionRef(region)), "database pods", observed))
                 continue
             for pod in before:
                 examined += 1
                 changed = _describe_restart(pod, after.get((pod.region, pod.name)))
                 if changed:
-                    subject = f"{outage.name}: pod {qualify_name((region, pod.name))}"
+                    subject = outage.about("pod " + PodRef(region, pod.name))
                     cause = "the pod's liveness depends on other regions"
                     violations.append(Finding(subject, "no restart", changed, cause))
     return conclude_outages(
@@ -113,7 +113,7 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
             stalls.append(stall)
             refused = refused_time(outage.operations, availability.region, *window)
             if not new_gaps and stall - refused > limit:
-                subject = f"{outage.name}: {availability.subject}"
+                subject = outage.about(availability.subject)
                 finding = Finding(subject, f"no stall above {limit:g} s", f"stalled for {stall:.1f} s")
                 parts = (worst_stall(outage, availability.region, availability.work, *each) for each in undisturbed)
                 if max(parts, default=0) - refused > limit:
@@ -182,7 +182,7 @@ def _check_sessions(
         during = [operation for operation in broken if injected <= operation.completed < healing]
         if during:
             observed = f"{pluralize(len(during), 'operation')} disconnected or timed out ({format_errors(during)})"
-            finding = Finding(f"{outage.name}: sessions in {region}", "no broken session", observed)
+            finding = Finding(outage.about("sessions in " + RegionRef(region)), "no broken session", observed)
             if all(any(op.invoked < end and start < op.completed for start, end in delays) for op in during):
                 gaps.append(_unconfirmed(finding, delays))
             else:
@@ -216,7 +216,11 @@ def _check_paths(outage: Outage, limit: float, delays: Sequence[Window]) -> tupl
         losses = [loss for loss in pairwise([*times, healing]) if loss[1] >= injected and loss[1] - loss[0] > limit]
         if losses:
             observed = f"unreachable for {max(end - start for start, end in losses):.1f} s ({failures} probes)"
-            finding = Finding(f"{outage.name}: {source} -> {target}", f"probe loss for at most {limit:g} s", observed)
+            finding = Finding(
+                outage.about(PathRef(RegionRef(source), RegionRef(target))),
+                f"probe loss for at most {limit:g} s",
+                observed,
+            )
             if any(end - start > limit for loss in losses for start, end in _windows_between(delays, *loss)):
                 violations.append(finding)
             else:
@@ -241,7 +245,7 @@ def _measure_stall(outage: Outage, availability: Availability, limit: float) -> 
     steady, injected, healing = outage.times(Milestone.STEADY, Milestone.INJECTING, Milestone.HEALING)
     operations = select_operations(outage.operations, availability.region, availability.work)
     stall = worst_stall(outage, availability.region, availability.work, injected, healing)
-    subject, expected = f"{outage.name}: {availability.subject}", f"no stall above {limit:g} s"
+    subject, expected = outage.about(availability.subject), f"no stall above {limit:g} s"
     before = longest_stall(operations, steady, injected)
     if before > limit:
         return stall, [Finding(subject, expected, f"stalled for {before:.1f} s before the fault")]

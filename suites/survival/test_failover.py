@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshproof import requirement
+from meshproof import RegionRef, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.placement import check_zone_goals
 from meshproof.analysis.survival.availability import (
@@ -83,7 +83,7 @@ def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage
             attempted = [op for op in operations if effective < op.invoked < healing]
             acknowledged = [op for op in attempted if op.result is OperationResult.OK and op.completed < healing]
             before = [op for op in operations if op.result is OperationResult.OK and op.completed < effective]
-            subject, expected = f"{outage.name}: {work.value} in {region}", "failover to another region"
+            subject, expected = outage.about(f"{work.value} in " + RegionRef(region)), "failover to another region"
             examined += 1
             if len(acknowledged) >= MIN_ACKS:
                 continue
@@ -132,7 +132,7 @@ def _judge(
     for outage in complete:
         for availability in measure_regions(outage, surviving_regions(plan, outage)):
             measurements.append(availability)
-            subject, expected = f"{outage.name}: {availability.subject}", f"an RTO of at most {budget:g} s"
+            subject, expected = outage.about(availability.subject), f"an RTO of at most {budget:g} s"
             if not availability.baseline_acks or not availability.attempted:
                 all_gaps += sample_size_gaps(outage, availability)
             elif availability.exceeds(budget, outage.operations):

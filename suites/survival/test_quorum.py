@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from meshproof import requirement
+from meshproof import RegionRef, requirement
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, has_primary
 from meshproof.analysis.formation.placement import loses_quorum
 from meshproof.analysis.survival.availability import (
@@ -136,7 +136,7 @@ def test_recovery_from_pod_loss_in_every_region(plan: Plan, outages: Sequence[Ou
         all_measurements += measurements
         for availability in measurements:
             finding = Finding(
-                f"{outage.name}: {availability.subject}",
+                outage.about(availability.subject),
                 f"an RTO of at most {limit:g} s",
                 f"unavailable for {availability.downtime:.1f} s",
             )
@@ -179,7 +179,7 @@ def _check_minority_writes(outage: Outage, region: str) -> tuple[list[Finding], 
     acknowledged = [write for write in attempted if write.result is OperationResult.OK and write.completed < healing]
     if outage.mode is OutageMode.ISOLATION:  # a load balancer outside the mesh may still lead to the majority
         acknowledged = [write for write in acknowledged if write.node_region in (region, "", None)]
-    subject, expected = f"{outage.name}: writes in {region}", "none acknowledged"
+    subject, expected = outage.about("writes in " + RegionRef(region)), "none acknowledged"
     if acknowledged:
         first = acknowledged[0]
         observed = (
@@ -210,7 +210,7 @@ def _check_readiness(outage: Outage, region: str) -> tuple[list[Finding], list[F
     pods = sorted({pod.name for pod in outage.before if pod.region == region} | {sample.pod for sample in samples})
     violations, gaps = [], []
     for pod in pods:
-        subject = f"{outage.name}: pod {pod} of {region}"
+        subject = outage.about(f"pod {pod} of " + RegionRef(region))
         if pod not in ready_before:
             gaps.append(Finding(subject, "ready before the fault (control)", "not observed ready before the fault"))
         elif pod not in last:
@@ -222,7 +222,7 @@ def _check_readiness(outage: Outage, region: str) -> tuple[list[Finding], list[F
             cause = "the readiness endpoint checks only the process, not its quorum"
             violations.append(Finding(subject, "not ready while isolated", observed, cause))
     if not pods:
-        gaps.append(Finding(f"{outage.name}: {region}", "database pods", "no database pod observed"))
+        gaps.append(Finding(outage.about(RegionRef(region)), "database pods", "no database pod observed"))
     return violations, gaps
 
 
@@ -238,7 +238,7 @@ def _check_writes_resume(outage: Outage, region: str, limit: float) -> tuple[lis
     attempted = [write for write in writes if since <= write.completed < until]
     after = [write for write in attempted if write.result is OperationResult.OK]
     when = "restoring one region" if remainder else "healing"
-    subject, expected = f"{outage.name}: writes in {region}", f"to resume within {limit:g} s of {when}"
+    subject, expected = outage.about("writes in " + RegionRef(region)), f"to resume within {limit:g} s of {when}"
     refused = refused_time(outage.operations, region, since, after[0].completed if after else until)
     if not after:
         observed = f"unavailable for {until - since:.1f} s after {when}"

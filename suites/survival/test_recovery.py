@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshproof import requirement
+from meshproof import PodRef, RegionRef, requirement
 from meshproof.analysis.history.anomaly import AnomalyKind
 from meshproof.analysis.survival.availability import (
     AccessType,
@@ -54,7 +54,7 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
         (healed, ended), recovered = outage.times(Milestone.HEALED, Milestone.ENDED), outage.at(Milestone.RECOVERED)
         read_gaps = gap_findings(outage.gaps, "finals")
         gaps += read_gaps
-        subject = f"{outage.name}: {format_list(outage.regions)}"
+        subject = outage.about(format_list(map(RegionRef, outage.regions)))
         expected = f"fully replicated within {limit:g} s of healing"
         if recovered is None:
             finding = Finding(subject, expected, f"not fully replicated after {ended - healed:.1f} s")
@@ -95,9 +95,9 @@ def test_graceful_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     for outage in shutdowns:
         gaps += gap_findings(outage.gaps, "ends")
         if not outage.ends:
-            gaps.append(Finding(outage.name, "a pod termination", "termination not observed"))
+            gaps.append(Finding(outage.about(), "a pod termination", "termination not observed"))
     for outage, end in ends:
-        subject = f"{outage.name}: pod {qualify_name((end.region, end.pod))}"
+        subject = outage.about("pod " + PodRef(end.region, end.pod))
         expected = f"exit code 0 within its grace period of {end.grace:g} s"
         if not end.grace:
             reason = "the pod's terminationGracePeriodSeconds is 0"
@@ -130,7 +130,11 @@ def _post_recovery_gaps(outage: Outage, recovered: float) -> list[Finding]:
     Every CockroachDB node serves clients, so only an acknowledgement from a restored node counts.
     """
     return [
-        Finding(f"{outage.name}: {work.value} in {region}", "an acknowledgement", "none acknowledged after recovery")
+        Finding(
+            outage.about(f"{work.value} in " + RegionRef(region)),
+            "an acknowledgement",
+            "none acknowledged after recovery",
+        )
         for region in outage.regions
         for work in AccessType
         if not any(
@@ -160,7 +164,7 @@ def _check_rejoin_downtime(plan: Plan, outage: Outage) -> tuple[list[Finding], l
     ]
     violations = [
         Finding(
-            f"{outage.name}: {availability.subject}",
+            outage.about(availability.subject),
             f"at most {rto:g} s of downtime during the rejoin",
             f"unavailable for {availability.rejoin_downtime:.1f} s during the rejoin",
             "the rejoining region triggers an election, or takes over leadership before it has caught up",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from meshproof import requirement
+from meshproof import PodRef, RegionRef, requirement
 from meshproof.analysis.certificate_names import matches_hostname
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import (
@@ -91,7 +91,7 @@ def test_served_certificates_match_fqdn(plan: Plan, tls: Tls) -> Verdict:
         if not handshake.chain:
             continue
         subject, expected = (
-            f"{_pod(handshake)}, {PORT_LABELS[handshake.port]} port",
+            _pod(handshake) + f", {PORT_LABELS[handshake.port]} port",
             f"a certificate for {handshake.name}",
         )
         if not matches_hostname(handshake.chain[0], handshake.name):
@@ -195,7 +195,7 @@ def _control_gaps(tls: Tls, logins: list[Login]) -> Iterator[Finding]:
             authorized.setdefault((login.source, login.region, login.pod), []).append(login)
     for key in dict.fromkeys((login.source, login.region, login.pod) for login in logins):
         source, region, pod = key
-        subject, expected = f"{region}/{pod}, from {source}", "a successful control login"
+        subject, expected = PodRef(region, pod) + f", from {source}", "a successful control login"
         controls = authorized.get(key, [])
         failed = next((login for login in controls if not login.accepted), None)
         if failed is not None:
@@ -227,16 +227,18 @@ def _has_other_defect(handshake: PresentedChain, tls: Tls) -> bool:
 
 
 def _handshake_gap(handshake: PresentedChain) -> Finding:
-    subject = f"{_pod(handshake)}, {PORT_LABELS[handshake.port]} port, from {handshake.source}"
+    subject = _pod(handshake) + f", {PORT_LABELS[handshake.port]} port, from {handshake.source}"
     return Finding(subject, "a certificate to be presented", handshake.detail)
 
 
 def _coverage_gaps(plan: Plan, tls: Tls, probed: set[str]) -> list[Finding]:
     gaps = gap_findings(tls.gaps, "presented", "logins")
     missing = [region.name for region in plan.regions if region.name not in probed]
-    unprobed = [Finding(f"database pods of {name}", "a connection attempt", "not probed") for name in missing]
+    unprobed = [
+        Finding("database pods of " + RegionRef(name), "a connection attempt", "not probed") for name in missing
+    ]
     return gaps or unprobed
 
 
 def _pod(fact: PresentedChain | Login) -> str:
-    return f"{fact.region}/{fact.pod}"
+    return PodRef(fact.region, fact.pod)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from meshproof import requirement
+from meshproof import PodRef, RegionRef, requirement
 from meshproof.analysis.certificate_names import matches_hostname, planned_sans
 from meshproof.analysis.formation.members import database_of, planned_members
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
@@ -51,7 +51,9 @@ def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
     entries = (entry for entry in _planned_entries(plan, tls) if entry.entry == CA_ENTRY)
     bundles = [(entry.region, _describe_entry(entry), entry.certificates) for entry in entries]
     bundles += [
-        (file.region, f"{file.region}/{file.pod}: {file.path}", file.ca_bundle) for file in tls.files if file.ca_bundle
+        (file.region, PodRef(file.region, file.pod) + f": {file.path}", file.ca_bundle)
+        for file in tls.files
+        if file.ca_bundle
     ]
     violations = [
         Finding(location, _describe_bundle(tls.trusted_cas), _describe_bundle(bundle))
@@ -127,7 +129,9 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
     for regions in regions_by_key.values():
         if len(regions) > 1:
             finding = Finding(
-                f"node certificates of {format_list(sorted(regions))}", "one key per region", "shared key"
+                "node certificates of " + format_list(map(RegionRef, sorted(regions))),
+                "one key per region",
+                "shared key",
             )
             violations.append(finding)
     impersonations = [
@@ -138,7 +142,7 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
     for handshake in impersonations:
         if handshake.verified:
             location, observed = (
-                f"{handshake.region}/{handshake.pod}",
+                PodRef(handshake.region, handshake.pod),
                 f"verified as {handshake.name} from {handshake.source}",
             )
             violations.append(Finding(location, "a hostname mismatch for another region's name", observed))
@@ -154,7 +158,7 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
             *gap_findings(tls.gaps, "presented"),
             *(
                 Finding(
-                    f"{handshake.region}/{handshake.pod}, from {handshake.source}",
+                    PodRef(handshake.region, handshake.pod) + f", from {handshake.source}",
                     "a presented certificate",
                     handshake.detail,
                 )
@@ -236,7 +240,7 @@ def test_ca_key_is_not_exposed(plan: Plan, tls: Tls) -> Verdict:
         if entry.private_key in ca_names
     ]
     violations += [
-        Finding(f"{file.region}/{file.pod}: {file.path}", "no CA private key", "a CA private key")
+        Finding(PodRef(file.region, file.pod) + f": {file.path}", "no CA private key", "a CA private key")
         for file in tls.files
         if file.is_ca_key
     ]
@@ -270,7 +274,7 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
         unread = gap_findings((gap for gap in tls.gaps if gap.region == region), "files")
         for secret, default_names in zip(secret_names(database, tls.secrets, region), expected, strict=True):
             entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
-            location = f"Secret {database.namespace(region)}/{secret} of {region}"
+            location = f"Secret {database.namespace(region)}/{secret} of " + RegionRef(region)
             of_type_tls = default_names[1] not in entries and entries.keys() & TLS_PAIR
             names = (CA_ENTRY, *TLS_PAIR) if of_type_tls else default_names
             missing = [name for name in (names[1:] if mounts_ca or unread else names) if name not in entries]
@@ -302,7 +306,7 @@ def test_key_file_modes(plan: Plan, tls: Tls) -> Verdict:
         measured=format_counts(f"mode {file.mode:04o}" for file in keys),
         violations=[
             Finding(
-                f"{file.region}/{file.pod}: {file.path}",
+                PodRef(file.region, file.pod) + f": {file.path}",
                 "mode 0400 or 0600",
                 f"{file.mode:04o}, owner {file.owner}",
             )
@@ -328,7 +332,7 @@ def test_root_key_is_not_mounted(plan: Plan, tls: Tls) -> Verdict:
     }
     keys = [file for file in tls.files if file.private_key]
     violations = [
-        Finding(f"{file.region}/{file.pod}: {file.path}", "no root client key", "the root client key")
+        Finding(PodRef(file.region, file.pod) + f": {file.path}", "no root client key", "the root client key")
         for file in keys
         if file.key in root_keys or file.path.endswith(f"/client.{ROOT}.key")
     ]
@@ -344,7 +348,9 @@ def test_root_key_is_not_mounted(plan: Plan, tls: Tls) -> Verdict:
             *gap_findings(tls.gaps, "files"),
             *missing_region_gaps(plan, {file.region for file in keys}, "mounted keys"),
             *(
-                Finding(f"{file.region}/{file.pod}: {file.path}", "a key of a known certificate", "unidentified key")
+                Finding(
+                    PodRef(file.region, file.pod) + f": {file.path}", "a key of a known certificate", "unidentified key"
+                )
                 for file in keys
                 if not root_keys and file.key not in identified
             ),
@@ -372,7 +378,7 @@ def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
             continue
         expected = f"valid until {tls.at + min_validity:%Y-%m-%d}"
         violations.setdefault(
-            certificate.fingerprint, Finding(f"{location} ({certificate.subject})", expected, observed)
+            certificate.fingerprint, Finding(location + f" ({certificate.subject})", expected, observed)
         )
     regions = {entry.region for entry in tls.secrets if entry.certificates}
     earliest_expiry = min((certificate.not_after for _, certificate in certificates), default=tls.at)
@@ -425,7 +431,11 @@ def _node_certificates(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Certifi
             served = (handshake.region, handshake.chain[0].fingerprint)
             if served not in known:
                 known.add(served)
-                yield f"certificate served by {handshake.region}/{handshake.pod}", handshake.region, handshake.chain[0]
+                yield (
+                    "certificate served by " + PodRef(handshake.region, handshake.pod),
+                    handshake.region,
+                    handshake.chain[0],
+                )
 
 
 def _is_node_certificate(database: DatabasePlan, tls: Tls, entry: SecretEntry) -> bool:
@@ -442,10 +452,10 @@ def _all_certificates(tls: Tls) -> Iterator[tuple[str, Certificate]]:
         yield from ((_describe_entry(entry), certificate) for certificate in entry.certificates)
     for handshake in tls.presented:
         yield from (
-            (f"certificate served by {handshake.region}/{handshake.pod}", certificate)
+            ("certificate served by " + PodRef(handshake.region, handshake.pod), certificate)
             for certificate in handshake.chain
         )
-    yield from ((f"{file.region}/{file.pod}: {file.path}", ca) for file in tls.files for ca in file.ca_bundle)
+    yield from ((PodRef(file.region, file.pod) + f": {file.path}", ca) for file in tls.files for ca in file.ca_bundle)
     yield from (("the planned CA", certificate) for certificate in tls.trusted_cas)
 
 
@@ -463,4 +473,4 @@ def _secret_gaps(tls: Tls) -> list[Finding]:
 
 
 def _describe_entry(entry: SecretEntry) -> str:
-    return f"Secret {entry.namespace}/{entry.secret} of {entry.region}, {entry.entry}"
+    return f"Secret {entry.namespace}/{entry.secret} of " + RegionRef(entry.region) + f", {entry.entry}"

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
 
-from meshproof import requirement
+from meshproof import PathRef, requirement
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
 from meshproof.model.facts import (
@@ -61,7 +61,7 @@ def test_tunnels_are_closed_to_internet(plan: Plan, encapsulation: Encapsulation
         measured=format_values((packet.address for packet in probed), "nothing captured at"),
         violations=[
             Finding(
-                f"{sender} -> {format_list(sorted(map(qualify_name, nodes)))}",
+                PathRef(sender, format_list(sorted(map(qualify_name, nodes)))),
                 "external tunnel packets to be filtered before the node",
                 "tunnel packets captured on the node",
                 "a security group allows the tunnel protocol from the internet; only the host firewall can drop it",
@@ -92,7 +92,7 @@ def test_underlay_carries_tunnel_packets(
     probed = set(_node_pairs(sent))
     findings = [
         Finding(
-            f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
+            PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)),
             f"{ENCAPSULATION_NAMES[plan.encapsulation]} packets to pass",
             "tunnel packets lost in transit",
             "a security group or firewall blocks the tunnel protocol",
@@ -116,7 +116,7 @@ def test_underlay_carries_tunnel_packets(
             *(() if control_passed else findings),
             *(
                 Finding(
-                    " -> ".join(map(qualify_name, pair)),
+                    PathRef(*map(qualify_name, pair)),
                     "a delivery result",
                     packet.detail or "unknown",
                 )
@@ -124,13 +124,13 @@ def test_underlay_carries_tunnel_packets(
                 if packet.arrived is None
             ),
             *(
-                Finding(f"node {qualify_name(node)}", "tunnel probes", "not probed")
+                Finding("node " + qualify_name(node), "tunnel probes", "not probed")
                 for node in planned
                 if node not in seen
             ),
             *(
                 Finding(
-                    f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
+                    PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)),
                     "tunnel probes",
                     "not probed",
                 )

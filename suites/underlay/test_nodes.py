@@ -14,7 +14,7 @@ from operator import itemgetter
 from statistics import median
 from typing import TypeAlias
 
-from meshproof import requirement
+from meshproof import ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
 from meshproof.analysis.underlay.nodes import (
     PRIVATE_CIDRS,
@@ -93,7 +93,7 @@ def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachabilit
         measured=format_durations(reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP).rtt, "RTT"),
         violations=[
             Finding(
-                f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
+                PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)),
                 "an ICMP echo reply",
                 OUTCOME_TEXT[outcome],
                 "a route, peering or security group blocks traffic between the VPCs, or the node is down",
@@ -128,7 +128,7 @@ def test_paths_between_regions_are_private(plan: Plan, underlay: Underlay) -> Ve
         measured=format_values((hop for trace in underlay.traces for hop in trace.hops), "hops"),
         violations=[
             Finding(
-                f"{a} -> {b}",
+                PathRef(RegionRef(a), RegionRef(b)),
                 "only private hops",
                 f"public hop {format_list(hops)} (path {_format_trace(next(iter(hops.values())))})",
                 "the route to the remote VPC targets a gateway instead of the peering",
@@ -154,7 +154,7 @@ def _missing_traces(
         traces = by_pair.get((a, b), ())
         if not any(trace.reached for trace in traces):
             observed = _format_trace(traces[0]) if traces else "not probed"
-            yield Finding(f"{a} -> {b}", "a complete traceroute", observed)
+            yield Finding(PathRef(RegionRef(a), RegionRef(b)), "a complete traceroute", observed)
 
 
 def _format_trace(trace: Traceroute) -> str:
@@ -287,7 +287,7 @@ def _judge_port_probes(
         measured=format_groups((port, result[0].value) for (_, _, port), result in results.items() if result),
         violations=[
             Finding(
-                f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)} ({port})",
+                PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory) + f" ({port})"),
                 "an unfiltered port",
                 OUTCOME_TEXT[outcome],
                 "a security group or host firewall blocks the port",
@@ -340,7 +340,7 @@ def _pair_gaps(
             missing[pair] = result[1] or "inconclusive probe"
     for sources, targets in group_by_location(missing):
         reason = next(missing[source, target] for source in sorted(sources) for target in targets)
-        yield Finding(f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}", expected, reason)
+        yield Finding(PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)), expected, reason)
 
 
 @requirement("NET-UNDR-012", may_need=["node-shell"])
@@ -361,7 +361,7 @@ def test_administrator_reaches_ssh_and_api(plan: Plan, underlay: Underlay) -> Ve
         measured=format_counts(f"{probe.role.value} {probe.outcome.value}" for probe in probes),
         violations=[
             Finding(
-                f"{services[probe.role]} of {_target_name(probe)} ({probe.address}:{probe.port})",
+                f"{services[probe.role]} of " + _target_name(probe) + f" ({probe.address}:{probe.port})",
                 "an open port",
                 OUTCOME_TEXT[probe.outcome],
                 "the port has no listener"
@@ -373,7 +373,7 @@ def test_administrator_reaches_ssh_and_api(plan: Plan, underlay: Underlay) -> Ve
         ],
         gaps=[
             Finding(
-                f"{region.name}: {name}",
+                ObjectRef(region.name, name),
                 "a probe from an administrator's host",
                 reasons.get((region.name, role), no_ssh if probes and role is PortRole.SSH else not_probed),
             )
@@ -413,7 +413,7 @@ def test_internal_ports_are_closed_to_internet(underlay: Underlay, networks: Clo
         measured=format_values((probe.port for probe in probes), "filtered ports", limit=12),
         violations=[
             Finding(
-                f"{format_list(sorted(map(qualify_name, nodes)))}: {port}",
+                format_list(sorted(map(qualify_name, nodes))) + f": {port}",
                 "closed to the internet",
                 "open" if outcome is ProbeOutcome.OPEN else "unfiltered, but no listener",
                 "a security group allows this port from the internet",
@@ -424,7 +424,7 @@ def test_internal_ports_are_closed_to_internet(underlay: Underlay, networks: Clo
         gaps=[
             *(
                 Finding(
-                    f"{_target_name(probe)} ({address})",
+                    _target_name(probe) + f" ({address})",
                     "a public address confirmed by an administrator's connection",
                     probe.detail if probe.outcome is ProbeOutcome.INCONCLUSIVE else "no control response",
                 )
@@ -443,7 +443,7 @@ def _unprobed_reason(underlay: Underlay) -> str:
 
 
 def _target_name(probe: ExternalPortProbe) -> str:
-    return qualify_name((probe.region, probe.node)) if probe.node else probe.region
+    return qualify_name((probe.region, probe.node)) if probe.node else RegionRef(probe.region)
 
 
 @requirement("NET-UNDR-017", may_need=["node-shell"])
@@ -481,7 +481,7 @@ def test_ip_forwarding_is_persistent(plan: Plan, inventory: Inventory, underlay:
         measured=format_groups((setting.name, setting.value) for setting in underlay.settings),
         violations=[
             Finding(
-                f"{describe_nodes(nodes, inventory)}: {name}",
+                describe_nodes(nodes, inventory) + f": {name}",
                 required,
                 observed,
                 "a runtime change or an OS image default",

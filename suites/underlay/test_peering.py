@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import requirement
+from meshproof import PathRef, RegionRef, requirement
 from meshproof.analysis.underlay.nodes import (
     PeeringLoss,
     PeeringPhase,
@@ -38,7 +38,7 @@ def check_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
     gaps = gap_findings(loss.gaps)
     for phase in PeeringPhase:
         for a, b in plan.ordered_pairs():
-            pair, subject = (a.name, b.name), f"{a.name} -> {b.name}, {phase.value}"
+            pair, subject = (a.name, b.name), PathRef(RegionRef(a.name), RegionRef(b.name) + f", {phase.value}")
             ping = pings.get((phase, *pair))
             if ping is None or ping.outcome is ProbeOutcome.INCONCLUSIVE:
                 gaps.append(Finding(subject, "a conclusive ping", ping.detail if ping else "not probed"))

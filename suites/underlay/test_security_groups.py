@@ -190,7 +190,7 @@ def test_security_groups_are_as_planned(plan: Plan, node_networks: CloudNetworks
             if extra := flows_of(rule) - planned - internal:
                 violations.append(
                     Finding(
-                        f"{attached.name}, rule {rule.name}",
+                        attached.name + f", rule {rule.name}",
                         f"to allow only {planned}",
                         f"allows {extra if admins else format_list(extra.kinds)}",
                         "the rule allows any source" if ANYWHERE in rule.sources and admins else None,
@@ -247,7 +247,7 @@ def test_administration_is_limited_to_known_addresses(plan: Plan, node_networks:
                         exposed.setdefault(decision.rule, []).append(service)
         violations += [
             Finding(
-                f"{attached.name}, rule {rule.name}",
+                attached.name + f", rule {rule.name}",
                 f"{' and '.join(service)} limited to {format_list(admins) or 'administrators'} and the mesh's CIDRs",
                 f"open to {format_list(rule.sources)}",
                 "the rule allows any source" if ANYWHERE in rule.sources else "the source is wider than planned",

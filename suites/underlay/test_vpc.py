@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, collapse_addresses
 
-from meshproof import requirement
+from meshproof import ClusterRef, ObjectRef, RegionRef, requirement
 from meshproof.analysis.routing.expected import natively_routed_cidrs
 from meshproof.analysis.underlay.gateways import (
     OPAQUE_TARGETS,
@@ -68,17 +68,17 @@ def test_each_region_has_one_vpc(plan: Plan, networks: CloudNetworks) -> Verdict
         if len(cidrs) > 1:
             violations.append(
                 Finding(
-                    f"region {region.name}",
+                    "region " + RegionRef(region.name),
                     "exactly one VPC",
                     format_list(cidrs, limit=8),
                     "a leftover or unrelated VPC has the same tags",
                 )
             )
         elif not cidrs and networks.networks and not any(gap.region == region.name for gap in networks.gaps):
-            violations.append(Finding(f"region {region.name}", "exactly one VPC", "no VPC"))
+            violations.append(Finding("region " + RegionRef(region.name), "exactly one VPC", "no VPC"))
     names = [region.name for region in plan.regions]
     violations += [
-        Finding(f"region {name}", "to be in the plan once", f"{names.count(name)} times")
+        Finding("region " + RegionRef(name), "to be in the plan once", f"{names.count(name)} times")
         for name in sorted(set(names))
         if names.count(name) > 1
     ]
@@ -113,7 +113,7 @@ def test_node_subnets_route_to_internet(plan: Plan, node_networks: CloudNetworks
     for region, table in tables:
         route = default_route(table)
         findings.add(
-            f"{region.name}: route table {table.name}",
+            ObjectRef(region.name, f"route table {table.name}"),
             f"{ANYWHERE} to an internet or NAT gateway of {region.name}",
             trace_egress(node_networks, region.name, route),
         )
@@ -161,7 +161,15 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
             route for table in local for _, route in _routes_to(plan, node_networks, table, other) if route
         )
         used.update(routes)
-        subject = f"peering of {region.name} with {other.name} ({region.name} end)"
+        subject = (
+            "peering of "
+            + RegionRef(region.name)
+            + " with "
+            + RegionRef(other.name)
+            + " ("
+            + RegionRef(region.name)
+            + " end)"
+        )
         expected_end = f"an active connection to {format_list(other.node_cidrs)}"
         findings.add(subject, expected_end, _connection_problems(node_networks, region, other, list(routes)))
     known = {region.name for region in plan.regions}
@@ -221,7 +229,7 @@ def test_routes_lead_to_remote_vpcs(plan: Plan, node_networks: CloudNetworks) ->
             for part, route in _routes_to(plan, node_networks, table, other):
                 used.add(route)
                 findings.add(
-                    f"{region.name}: route table {table.name}, {part} of {other.name}",
+                    RegionRef(region.name) + f": route table {table.name}, {part} of " + RegionRef(other.name),
                     f"a route to {other.name} via a peering or transit gateway",
                     trace_to_region(node_networks, region.name, other.name, part, route),
                 )
@@ -263,7 +271,7 @@ def _blackhole_routes(plan: Plan, region: RegionPlan, table: RouteTable) -> Iter
         remote = any(best == route for cidr in remote_cidrs for _, best in longest_prefix_matches(table.routes, cidr))
         if not remote and (blackholed or route.destination not in AZURE_DEFAULT_BLACKHOLES):
             yield Finding(
-                f"{region.name}: route table {table.name}",
+                ObjectRef(region.name, f"route table {table.name}"),
                 "no blackhole route",
                 describe_route(route),
                 "the route's target was deleted",
@@ -280,7 +288,7 @@ def test_peerings_allow_traffic(plan: Plan, networks: CloudNetworks) -> Verdict:
         plan, _observed_regions(networks), "its peerings"
     )
     for end in ends:
-        subject = f"peering {end.name} of {end.region} with {end.peer_region}"
+        subject = f"peering {end.name} of " + RegionRef(end.region) + f" with {end.peer_region}"
         for allowed, traffic, option in (
             (end.allows_traffic, "traffic", "allowVirtualNetworkAccess"),
             (end.allows_forwarded, "forwarded traffic", "allowForwardedTraffic"),
@@ -330,14 +338,14 @@ def test_source_dest_check_permits_pod_traffic(
             if pool.region == region.name and any(pool.cidr.overlaps(cidr) for cidr in cidrs)
         ]
         if checked and not pools:
-            gaps.append(Finding(f"cluster {region.name}", "its pools to be observed", "nothing was observed"))
+            gaps.append(Finding(ClusterRef(region.name), "its pools to be observed", "nothing was observed"))
         unencapsulated = [pool for pool in pools if not _always_encapsulates(pool)]
         # Addresses that the VPC assigned to the instance's interfaces pass the check.
         if checked and unencapsulated and not (plan.vpc_routes_pods and region.allocates_per_pod):
             names = format_list(instance.node or str(instance.address) for instance in checked)
             violations.append(
                 Finding(
-                    f"{region.name}: source/destination check of {names}",
+                    ObjectRef(region.name, f"source/destination check of {names}"),
                     "off, or every pool always encapsulated",
                     f"on, and {format_list(_describe_mode(pool) for pool in unencapsulated)}",
                     "the cloud drops every packet with a pod address in its outer header",
@@ -368,4 +376,4 @@ def _unseen_instances(plan: Plan, networks: CloudNetworks) -> list[Finding]:
 
 
 def _instance_name(instance: Instance) -> str:
-    return f"{instance.region}: instance {instance.node or instance.address}"
+    return ObjectRef(instance.region, f"instance {instance.node or instance.address}")

@@ -12,17 +12,14 @@ service, then to the lowest layer.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from meshproof.model.catalogue import Requirement
 from meshproof.model.layer import Layer
+from meshproof.model.subjects import Location, Place
 
 _LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
-
-_OPEN_ENDED = re.compile(r"\ball \w+ but\b|\b\d+ more\b(?!\))|\ball \d+ \w+\b(?! of)")
-"""Phrases from `meshproof.model.formatting` that omit object names: "all nodes but X", "and 3 more", "all 9 pods"."""
 
 
 @dataclass(frozen=True)
@@ -33,14 +30,14 @@ class Violation:
         layer: the layer assigned by the judge; None means that of the requirement.
         regions: the regions named in the findings; empty means any region.
         pairs: unordered region pairs, if every finding concerns the path between two regions.
-        nodes: node names, if every finding concerns individual nodes.
+        nodes: the nodes, if every finding concerns individual nodes.
     """
 
     requirement: Requirement
     layer: Layer | None = None
     regions: frozenset[str] = frozenset()
     pairs: frozenset[frozenset[str]] = frozenset()
-    nodes: frozenset[str] = frozenset()
+    nodes: frozenset[Place] = frozenset()
 
     @property
     def layer_index(self) -> int:
@@ -89,56 +86,26 @@ def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, 
 
 
 def locate_violation(
-    requirement: Requirement,
-    layer: Layer | None,
-    subjects: Sequence[str],
-    regions: Collection[str],
-    nodes: Collection[str],
+    requirement: Requirement, layer: Layer | None, locations: Sequence[Location], leaves: Collection[Place]
 ) -> Violation:
-    """Build a Violation from the regions and nodes named in its findings.
-
-    Args:
-        requirement: the catalogue entry.
-        layer: the layer assigned by the judge, if any.
-        subjects: `Finding.subject` of each finding.
-        regions: the names of all regions.
-        nodes: the names of the nodes that are not route reflectors.
-    """
-    if any(map(_OPEN_ENDED.search, subjects)):
+    """Build a Violation from the locations of its findings. `leaves` are the nodes that are not route reflectors."""
+    if not all(each.places or each.targets for each in locations):
         return Violation(requirement, layer)
-    pairs = [_pair_named(subject, regions) for subject in subjects]
-    named = [_nodes_named(subject, regions, nodes) for subject in subjects]
+    places = frozenset(place for each in locations for place in (*each.places, *each.targets))
+    pairs = [_region_pair(each) for each in locations]
     return Violation(
         requirement,
         layer,
-        regions_named(subjects, regions),
+        frozenset(place.region for place in places),
         frozenset(pairs if all(pairs) else ()),
-        frozenset().union(*named) if all(named) else frozenset(),
+        places if places.issubset(leaves) else frozenset(),
     )
 
 
-def _pair_named(subject: str, regions: Collection[str]) -> frozenset[str]:
-    """Return the two regions of a subject "A -> B"; empty for any other form."""
-    ends = [regions_named([end], regions) for end in subject.split(" -> ")]
-    return ends[0] | ends[1] if [len(end) for end in ends] == [1, 1] and ends[0] != ends[1] else frozenset()
-
-
-def _nodes_named(subject: str, regions: Collection[str], nodes: Collection[str]) -> frozenset[str]:
-    """Return the nodes named as NAME or REGION/NAME; empty if the subject also names a region in another way."""
-    words = {word: word.rpartition("/")[2] for word in re.findall(r"[\w./-]+", subject)}
-    rest = " ".join(word for word, name in words.items() if name not in nodes)
-    return frozenset(() if regions_named([rest], regions) else (name for name in words.values() if name in nodes))
-
-
-def regions_named(subjects: Iterable[str], regions: Collection[str]) -> frozenset[str]:
-    """Return the regions named in `Finding.subject` values; empty if any subject names none."""
-    named: set[str] = set()
-    for subject in subjects:
-        found = {name for name in regions if re.search(rf"(?<![A-Za-z0-9]){re.escape(name)}(?![A-Za-z0-9])", subject)}
-        if not found:
-            return frozenset()
-        named |= found
-    return frozenset(named)
+def _region_pair(location: Location) -> frozenset[str]:
+    """Return the regions of a path from one region to one other; empty for any other location."""
+    near, far = ({place.region for place in end} for end in (location.places, location.targets))
+    return frozenset(near | far if len(near) == len(far) == 1 and near != far else ())
 
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]:

@@ -9,6 +9,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import DnsResponse, ProbeOutcome
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, Plan
+from meshproof.model.subjects import ClusterRef, RegionRef, Subject
 
 DEFINITIVE_RCODES = ("NOERROR", "NXDOMAIN")
 """Response codes that show that a query reached a server for the zone."""
@@ -63,3 +64,9 @@ def describe_dns_response(response: DnsResponse) -> str:
         return f"{response.code} ({response.detail})"
     addresses = f" {format_list(sorted(set(response.addresses)))}" if response.addresses else ""
     return f"{response.code}{addresses or (' without an address' if response.code == 'NOERROR' else '')}"
+
+
+def zone_ref(plan: Plan, region: str, zone: str) -> Subject:
+    """Refer to what one cluster does with a zone, and to the regions that own the zone."""
+    owners = (RegionRef(each.name) for each in plan.regions if zone_of(plan, each.name) == zone)
+    return ClusterRef(region) + Subject(f": zone {zone}", *owners)

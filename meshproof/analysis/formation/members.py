@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from meshproof.model.facts import POSTGRESQL, Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DatabasePlan, Plan
+from meshproof.model.subjects import ObjectRef, PodRef, RegionRef
 from meshproof.model.verdict import Finding
 
 WORKLOADS_DATABASE = "meshproof"
@@ -25,9 +26,9 @@ class PlannedMember:
     pod: str
     name: str
 
-    def __str__(self) -> str:
+    def __str__(self) -> PodRef:
         """Return REGION/POD."""
-        return f"{self.region}/{self.pod}"
+        return PodRef(self.region, self.pod)
 
 
 def database_of(plan: Plan) -> DatabasePlan:
@@ -142,7 +143,7 @@ def database_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list
     """Return a gap for each planned region that was not observed. `what` names the missing fact."""
     known = set(observed)
     return [
-        Finding(f"database in {region.name}", f"{what} to be observed", "nothing was observed")
+        Finding("database in " + RegionRef(region.name), f"{what} to be observed", "nothing was observed")
         for region in plan.regions
         if region.name not in known
     ]
@@ -152,6 +153,6 @@ def pod_templates(workloads: Workloads) -> dict[str, StatefulSet | DatabasePod]:
     """Return the StatefulSets, and the pods of regions that have none, by their subject in findings."""
     regions = {stateful_set.region for stateful_set in workloads.stateful_sets}
     return {
-        **{f"{each.region}: StatefulSet {each.name}": each for each in workloads.stateful_sets},
-        **{f"{pod.region}/{pod.name}": pod for pod in workloads.pods if pod.region not in regions},
+        **{ObjectRef(each.region, f"StatefulSet {each.name}"): each for each in workloads.stateful_sets},
+        **{PodRef(pod.region, pod.name): pod for pod in workloads.pods if pod.region not in regions},
     }

@@ -20,6 +20,7 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.measurements import format_durations, format_values
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import PathRef, RegionRef
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 OK = 200
@@ -49,7 +50,7 @@ def check_live_nodes(plan: Plan, database: Database) -> Verdict:
             names = f"; {format_list(describe_database_node(plan, node) for node in dead)} not live" if dead else ""
             violations.append(
                 Finding(
-                    f"database in {region.name}",
+                    "database in " + RegionRef(region.name),
                     f"{pluralize(replicas, 'live node')}",
                     f"{pluralize(live[region.name], 'live node')}{names}",
                     "a pod is down or cannot reach its peers" if live[region.name] < replicas else None,
@@ -86,7 +87,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
         pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
     violations, missing = [], []
     for (source_region, target_region), links in pairs.items():
-        subject = f"nodes of {source_region} -> nodes of {target_region}"
+        subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
         reported = [known.get(link) for link in links]
         broken = [link for link in reported if link and link.healthy is False]
         unreported = sum(link is None or link.healthy is None for link in reported)
@@ -148,7 +149,7 @@ def check_read_after_write(plan: Plan, database: Database) -> Verdict:
     gaps = gap_findings(database.gaps, "cross_region_reads")
     for source, target in plan.ordered_pairs():
         read = reads.get((source.name, target.name))
-        subject = f"written in {source.name}, read in {target.name}"
+        subject = "written in " + RegionRef(source.name) + ", read in " + RegionRef(target.name)
         if read and read.seen is False:
             delay = f" {read.latency * 1000:.0f} ms after the commit" if read.latency is not None else ""
             cause = "the read is stale, or went to a different database cluster"

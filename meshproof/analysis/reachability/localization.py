@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from meshproof.model.facts import NodePair
 from meshproof.model.formatting import qualify_name
 from meshproof.model.statistics import binomial_tail
+from meshproof.model.subjects import PathRef, RegionRef
 
 SIGNIFICANCE = 0.001
 """The probability that a matrix within its limit yields any place. It is divided among the candidates (Bonferroni)."""
@@ -103,22 +104,22 @@ def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
 def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
     """Yield the names of the places that a pair crosses, or "". They come in twos, the most specific first."""
     source, target = qualify_name(pair.source), qualify_name(pair.target)
-    here, there = pair.regions
+    here, there = map(RegionRef, pair.regions)
     remote = here != there
 
     def link(a: str, b: str) -> str:
-        return " <-> ".join(sorted((a, b)))
+        return min(a, b) + " <-> " + max(a, b)
 
     def one_way(a: str, b: str, when: bool = True) -> str:
-        return f"{a} -> {b}" if directed and when else ""
+        return PathRef(a, b) if directed and when else ""
 
     yield from (one_way(source, target) or link(source, target), "")
     yield from (link(source, target) if directed else "", "")
     yield from (one_way(source, "any node"), one_way("any node", target))
     yield from (source, target if target != source else "")
     yield from (one_way(source, there), one_way(here, target))
-    yield from (f"{source} <-> {there}", f"{target} <-> {here}") if remote else ("", "")
+    yield from (source + " <-> " + there, target + " <-> " + here) if remote else ("", "")
     yield from (one_way(here, there, remote), "")
-    yield from (link(here, there) if remote else f"within {here}", "")
+    yield from (link(here, there) if remote else "within " + here, "")
     yield from (one_way(here, "other regions", remote), one_way("other regions", there, remote))
-    yield from (f"{here} <-> other regions", f"{there} <-> other regions") if remote else ("", "")
+    yield from (here + " <-> other regions", there + " <-> other regions") if remote else ("", "")

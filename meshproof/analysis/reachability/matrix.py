@@ -40,6 +40,7 @@ from meshproof.model.sampling import (
     group_pairs,
     required_pairs,
 )
+from meshproof.model.subjects import PathRef, PodRef, RegionRef
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 DIRECT_PATH_TTL = 62
@@ -72,7 +73,7 @@ def check_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> 
         violations=truncate(
             [
                 Finding(
-                    f"{view.describe(sources)} -> {region}",
+                    PathRef(view.describe(sources), RegionRef(region)),
                     "the pod IP as source address",
                     f"SNAT to {translated}",
                     "the source cluster does not exempt the remote pod CIDR from masquerading"
@@ -134,7 +135,7 @@ class MatrixView:
         indices = list(endpoints)
         if len(indices) == 1:
             return describe_endpoint(self._matrix.endpoints[indices[0]])
-        return describe_members({self._key(index) for index in indices}, self._pods, "pods")
+        return describe_members({self._key(index) for index in indices}, self._pods, "pods", PodRef)
 
     @cached_property
     def _pods(self) -> list[NodeKey]:
@@ -151,7 +152,7 @@ class MatrixView:
                 (source, target) for source in sorted(sources) for target in targets if (source, target) in outcomes
             ]
             return Finding(
-                f"{self.describe(sorted(sources))} -> {self.describe(targets)}",
+                PathRef(self.describe(sorted(sources)), self.describe(targets)),
                 f"a response over {tally.protocol.value.upper()}",
                 _summarize_failures([probe for pair in pairs for probe in outcomes[pair]]),
                 self._likely_cause(pairs, tally),
@@ -168,7 +169,7 @@ class MatrixView:
         details = {probe.source: probe.detail for probe in tally.inconclusive}
         return [
             Finding(
-                f"probes from {describe_endpoint(self._matrix.endpoints[source])}",
+                "probes from " + describe_endpoint(self._matrix.endpoints[source]),
                 "conclusive results",
                 f"{pluralize(number, 'probe')} inconclusive" + (f": {details[source]}" if details[source] else ""),
             )
@@ -186,7 +187,11 @@ class MatrixView:
         )
         noun = f"{protocol.value.upper()} probe"
         return [
-            Finding(f"{a} -> {b}", f"the {what} of every probe", f"{pluralize(number, noun)} yielded no {what}")
+            Finding(
+                PathRef(RegionRef(a), RegionRef(b)),
+                f"the {what} of every probe",
+                f"{pluralize(number, noun)} yielded no {what}",
+            )
             for (a, b), number in sorted(missing.items())
         ]
 
@@ -200,7 +205,7 @@ class MatrixView:
         probed = Counter(source for source, _ in tally.probes.pairs)
         missing = [
             Finding(
-                f"probes from {describe_endpoint(self._matrix.endpoints[index])}",
+                "probes from " + describe_endpoint(self._matrix.endpoints[index]),
                 f"to all {len(pods) - in_region[self.regions[index]]} pods of the other clusters",
                 f"{pluralize(probed[index], 'pod')} probed",
             )
@@ -262,7 +267,7 @@ class MatrixView:
         failing = {source for source, outcome in outcomes if outcome is not ProbeOutcome.OPEN}
         return [
             Finding(
-                f"agent in {describe_endpoint(self._matrix.endpoints[index])}",
+                "agent in " + describe_endpoint(self._matrix.endpoints[index]),
                 "to reach its own listener before and after its probes",
                 (errors[index] or "positive control failed") if index in errors else "no result",
             )
@@ -330,7 +335,7 @@ def unprobed_nodes(pairs: Iterable[NodePair], expected: str) -> list[Finding]:
     for source, target in pairs:
         missing[source].append(qualify_name(target))
     return [
-        Finding(f"probes from {qualify_name(source)}", expected, f"none to {format_list(targets)}")
+        Finding("probes from " + qualify_name(source), expected, f"none to {format_list(targets)}")
         for source, targets in missing.items()
     ]
 

@@ -13,6 +13,7 @@ from meshproof.model.facts import NodePair
 from meshproof.model.formatting import NodeKey
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import PathRef, RegionRef
 from meshproof.model.verdict import Finding
 
 Value = TypeVar("Value")
@@ -52,14 +53,14 @@ def group_by_regions(values: Iterable[tuple[NodePair, Value]]) -> dict[str, list
     groups: defaultdict[tuple[str, str], list[Value]] = defaultdict(list)
     for pair, value in values:
         groups[pair.regions].append(value)
-    return {f"{source} -> {target}": groups[source, target] for source, target in sorted(groups) if source != target}
+    return {PathRef(RegionRef(a), RegionRef(b)): groups[a, b] for a, b in sorted(groups) if a != b}
 
 
 def unmeasured_regions(plan: Plan, pairs: Iterable[NodePair]) -> list[Finding]:
     """Return a gap for each ordered pair of regions without a node pair."""
     measured = {pair.regions for pair in pairs}
     return [
-        Finding(f"{a.name} -> {b.name}", "a measurement", "not measured")
+        Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a measurement", "not measured")
         for a, b in plan.ordered_pairs()
         if (a.name, b.name) not in measured
     ]

@@ -10,6 +10,7 @@ from meshproof.model.facts import SampleKind, ServiceSample
 from meshproof.model.formatting import qualify_name
 from meshproof.model.plan import Plan
 from meshproof.model.statistics import binomial_tail, upper_bound
+from meshproof.model.subjects import ObjectRef
 from meshproof.model.verdict import Finding
 
 _CONFIDENCE = 0.95
@@ -43,7 +44,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
             clients, expected = [each for each in failing if each.target == target], f"at most {limit:.2%} failures"
             if len(clients) == sum(each.target == target for each in group) > 1:
                 cause = "it, or one of its backends, is faulty or cannot reach its upstream"
-                violations.append(Finding(f"{region}: {target}", expected, _describe(clients[0]), cause))
+                violations.append(Finding(ObjectRef(region, target), expected, _describe(clients[0]), cause))
                 broken_servers |= {region} if kind is SampleKind.SERVER else set()
             elif kind is not SampleKind.RESOLVER or region not in broken_servers:  # the Service leads to that server
                 cause = "a filter, packet loss or stale Service rules on this node"

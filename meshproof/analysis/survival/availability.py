@@ -15,6 +15,7 @@ from meshproof.analysis.survival.stalls import longest_stall
 from meshproof.model.facts.operation import READS, Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.subjects import RegionRef
 
 JITTER_S = 2.0
 """An interval between acknowledgements up to this length (s) may be scheduling jitter on a busy runner."""
@@ -75,7 +76,7 @@ class Availability:
     @property
     def subject(self) -> str:
         """A label such as "writes in us-east-1" or "writes of ledger in us-east-1"."""
-        return f"{self.work.value}{self.data and f' of {self.data}'} in {self.region}"
+        return f"{self.work.value}{self.data and f' of {self.data}'} in " + RegionRef(self.region)
 
 
 def select_operations(operations: Iterable[Operation], region: str, work: AccessType) -> list[Operation]:

@@ -73,7 +73,9 @@ def conclude_outages(
 def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
     """Return gaps for missing milestones, the fields named in `parts` and a leaking partition."""
     absent = [
-        Finding(outage.name, "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded"))
+        Finding(
+            outage.about(), "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded")
+        )
         for milestone in REQUIRED_MILESTONES
         if outage.at(milestone) is None
     ]
@@ -92,7 +94,9 @@ def _leaks(outage: Outage) -> list[Finding]:
         and effective + _PROBE_MARGIN_S < path.at < healing - _PROBE_MARGIN_S
         and (path.source in outage.regions) != (path.target in outage.regions)
     }
-    return [Finding(outage.name, "a complete partition", f"TCP probes crossed it: {pair}") for pair in sorted(crossed)]
+    return [
+        Finding(outage.about(), "a complete partition", f"TCP probes crossed it: {pair}") for pair in sorted(crossed)
+    ]
 
 
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:
@@ -103,7 +107,7 @@ def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str
     for outage in outages:
         unknown = outage_gaps(outage, *parts)
         refusals = {op.code: why for op in outage.operations if "operations" in parts and (why := refusal_of(op))}
-        gaps += (*unknown, *(Finding(outage.name, "an unrestricted workload", why) for why in refusals.values()))
+        gaps += (*unknown, *(Finding(outage.about(), "an unrestricted workload", why) for why in refusals.values()))
         if not unknown:
             yield outage
 
@@ -115,7 +119,7 @@ def sample_size_gaps(outage: Outage, availability: Availability) -> list[Finding
         phases.insert(1, ("between failover and healing", availability.outage_acks))
     return [
         Finding(
-            f"{outage.name}: {availability.subject}",
+            outage.about(availability.subject),
             f"at least {pluralize(MIN_ACKS, 'acknowledgement')} {phase}",
             f"only {pluralize(number, 'acknowledgement')} {phase}",
         )

@@ -19,6 +19,7 @@ from meshproof.model.facts.outage import Outage
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import pluralize
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding, Verdict
 
 REGION_LOSS_MODES = (OutageMode.PODS, OutageMode.ISOLATION, OutageMode.POWER, OutageMode.ONE_WAY, OutageMode.HANG)
@@ -37,7 +38,9 @@ def check_durability(plan: Plan, outages: Sequence[Outage]) -> Verdict:
             if operation.result is OperationResult.OK and operation.op_type not in READS
         ]
         if len(writes) < MIN_ACKS:
-            gaps.append(Finding(outage.name, f"at least {MIN_ACKS} writes", f"only {len(writes)} writes acknowledged"))
+            gaps.append(
+                Finding(outage.about(), f"at least {MIN_ACKS} writes", f"only {len(writes)} writes acknowledged")
+            )
         acknowledged += len(writes)
     indeterminate = sum(op.result is OperationResult.UNKNOWN for outage in outages for op in outage.operations)
     return conclude_outages(
@@ -65,7 +68,7 @@ def history_findings(
         for anomaly in check_history(outage.operations, _finals_of(outage, outages)):
             if only is not None and anomaly.kind not in only:
                 continue
-            finding = Finding(f"{outage.name}: {anomaly.kind.value}", "no anomaly", _describe_anomaly(outage, anomaly))
+            finding = Finding(outage.about(anomaly.kind.value), "no anomaly", _describe_anomaly(outage, anomaly))
             (gaps if anomaly.kind is AnomalyKind.UNDECIDED else violations).append(finding)
     return violations, gaps
 
@@ -93,7 +96,11 @@ def final_read_gaps(plan: Plan, outage: Outage) -> list[Finding]:
     }
     used = {_READ_BY[operation.op_type] for operation in outage.operations if operation.op_type in _READ_BY}
     return [
-        Finding(f"{outage.name}: {region.name}", f"a final {op_type.value}", f"no successful final {op_type.value}")
+        Finding(
+            outage.about(RegionRef(region.name)),
+            f"a final {op_type.value}",
+            f"no successful final {op_type.value}",
+        )
         for region in plan.regions
         for op_type in sorted(used)
         if (region.name, op_type) not in read

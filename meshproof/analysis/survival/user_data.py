@@ -74,7 +74,7 @@ def _check_ranges(plan: Plan, outage: Outage, impact: Impact, found: UserDataFin
     survivors, budget = surviving_regions(plan, outage), plan.budgets.rto.total_seconds()
     since, until = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
     totals = unavailable_ranges(outage.ranges, survivors, since, until)
-    subject, expected = f"{outage.name}: ranges_unavailable", f"at most {impact.ranges} after {budget:g} s"
+    subject, expected = outage.about("ranges_unavailable"), f"at most {impact.ranges} after {budget:g} s"
     excess, most = longest_excess(totals, impact.ranges), max((total for _, total in totals), default=0)
     observed = f"up to {pluralize(most, 'range')} unavailable for {excess:.1f} s, of {impact.ranges} predicted"
     late = max(since, until - MAX_SAMPLE_AGE_S)
@@ -96,5 +96,5 @@ def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataF
         if canary.data in spared and (canary.downtime > budget or not canary.resumed):
             queries = [op for op in outage.canaries if (op.key, op.region) == (canary.data, canary.region)]
             observed = f"unavailable for {canary.downtime:.1f} s (errors: {format_errors(queries)})"
-            finding = Finding(f"{outage.name}: {canary.subject}", f"an RTO of at most {budget:g} s", observed)
+            finding = Finding(outage.about(canary.subject), f"an RTO of at most {budget:g} s", observed)
             (found.violations if canary.exceeds(budget, queries) else found.gaps).append(finding)

@@ -13,6 +13,7 @@ from meshproof.model.fleet import VantageKind
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.sampling import NodePair, NodeSample, select_pairs
+from meshproof.model.subjects import ClusterRef
 from meshproof.model.verdict import Finding, Verdict, not_applicable, not_tested
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
@@ -103,12 +104,12 @@ class PortPlan:
         """A gap for each mesh control plane that has no address to probe."""
         return [
             Finding(
-                f"cluster {region}",
+                ClusterRef(region),
                 "a NodePort or load balancer for the mesh control plane",
                 f"no NodePort or load balancer found for Service {CLUSTERMESH_SERVICE}",
             )
             for region in self.unexposed_regions
-        ] + [Finding(f"cluster {region}", "a control plane node", MANAGED) for region in self.managed_regions]
+        ] + [Finding(ClusterRef(region), "a control plane node", MANAGED) for region in self.managed_regions]
 
     def external_ports(self, vantage: VantageKind, node: IPv4Address) -> Iterator[tuple[PortRole, int]]:
         """Yield the ports of a node that must be open to administrators, or closed to any other vantage point."""

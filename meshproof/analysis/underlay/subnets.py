@@ -11,6 +11,7 @@ from meshproof.model.facts import CloudNetworks, CloudRoute, Instance, Inventory
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.plan import Plan, RegionPlan
+from meshproof.model.subjects import ObjectRef
 from meshproof.model.verdict import Finding
 
 AZURE_DEFAULT_BLACKHOLES = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
@@ -110,7 +111,7 @@ def route_tables(
 def _missing_route_table(networks: CloudNetworks, region: RegionPlan, subnet: IPv4Network) -> Finding:
     tables = [table.name for table in networks.route_tables if table.region == region.name]
     return Finding(
-        f"{region.name}: subnet {subnet}",
+        ObjectRef(region.name, f"subnet {subnet}"),
         "an associated route table",
         f"none of {format_list(tables)} is associated with it",
         "the subnet falls back to the VPC's main table, which has no peering routes",

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome
+from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome, RemoteClusterConfig
 from meshproof.model.formatting import NodeKey, describe_members
-from meshproof.model.subjects import NodeRef, ObjectRef, Subject
+from meshproof.model.plan import Plan, mesh_name
+from meshproof.model.subjects import NodeRef, ObjectRef, RegionRef, Subject
 from meshproof.model.verdict import Finding
 
 OUTCOME_TEXT = {
@@ -52,3 +53,13 @@ def describe_endpoint(endpoint: ProbeEndpoint) -> Subject:
     """Describe a probe endpoint: "pod on us-east-1-node-2 (192.168.0.130)"."""
     kind = "node" if endpoint.on_host else "pod"
     return f"{kind} on " + NodeRef(endpoint.region, endpoint.node) + f" ({endpoint.ip})"
+
+
+def remote_ref(plan: Plan, name: str) -> Subject:
+    """Refer to a cluster by the name that remote clusters use for it. An unknown name has no place."""
+    return Subject(name, *(RegionRef(region.name) for region in plan.regions if mesh_name(region) == name))
+
+
+def describe_config(plan: Plan, config: RemoteClusterConfig) -> Subject:
+    """Describe the configuration that one cluster has for another."""
+    return ObjectRef(config.region, "configuration for ") + remote_ref(plan, config.remote)

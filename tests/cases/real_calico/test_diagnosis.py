@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.diagnosis.root_cause import find_causes, locate_violation
-from meshproof.model.catalogue import load_catalogue
-from tests.cases.real_calico.captured_mesh import REGIONS, SYNTHETIC
-from tests.unit.analysis.diagnosis.test_root_cause import violation
+from meshproof.analysis.diagnosis.root_cause import find_causes
+from meshproof.model.formatting import describe_members
+from meshproof.model.subjects import NodeRef, PathRef, RegionRef
+from tests.cases.real_calico.captured_mesh import SYNTHETIC
+from tests.unit.analysis.diagnosis.test_root_cause import located, violation
 from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.world import network
 
@@ -41,21 +42,27 @@ def test_packet_loss_explains_missing_measurements():
     assert find_causes(violation("NET-POD-007"), [violation("NET-POD-001")]) == ("NET-POD-001",)
 
 
+EAST_1, EAST_2, WEST = map(RegionRef, ("us-east-1", "us-east-2", "us-west-1"))
+NODES = [(EAST_1, "a"), (EAST_1, "b"), (EAST_2, "c"), (EAST_2, "d"), (WEST, "a"), (WEST, "b")]
+A, B, C, D, WEST_A, _ = (NodeRef(*node) for node in NODES)
+
+
 @pytest.mark.parametrize(
     ("route", "pods", "linked"),
     [
-        ("all 2 nodes of us-east-1 -> all 2 blocks of us-east-2", "us-east-2 -> us-east-1", True),
-        ("all 2 nodes of us-east-1 -> all 2 blocks of us-east-2", "us-east-1 -> us-west-1", False),
-        ("us-east-1/a -> 192.168.69.0/26 (c)", "pod on us-east-1/a -> pod on us-east-2/c", True),
-        ("us-east-1/a -> 192.168.69.0/26 (c)", "pod on us-east-1/b -> pod on us-east-2/d", False),
-        ("us-east-1/a -> 192.168.69.0/26 (c)", "all 2 pods of us-east-1 -> pod on us-east-2/d", True),
-        ("us-east-1/reflector -> 192.168.69.0/26 (c)", "pod on us-east-1/b -> pod on us-east-2/d", True),
-        ("all nodes but us-west-1/a", "pod on us-east-1/b -> pod on us-east-2/d", True),
+        (PathRef(EAST_1, EAST_2), PathRef(EAST_2, EAST_1), True),
+        (PathRef(EAST_1, EAST_2), PathRef(EAST_1, WEST), False),
+        (PathRef(A, C), PathRef(A, C), True),
+        (PathRef(A, C), PathRef(B, D), False),
+        (PathRef(A, C), PathRef(EAST_1, D), True),
+        (PathRef(NodeRef(EAST_1, "reflector"), C), PathRef(B, D), True),
+        (describe_members(NODES[:-1], NODES, "nodes"), PathRef(B, D), True),
+        (A, PathRef(B, WEST_A), False),
     ],
 )
 def test_route_fault_explains_only_matching_paths(route, pods, linked):
-    cause = locate_violation(load_catalogue().get("NET-ROUTE-008"), None, [route], REGIONS, set("abcd"))
-    effect = locate_violation(load_catalogue().get("NET-POD-001"), None, [pods], REGIONS, set("abcd"))
+    leaves = {NodeRef(*node).location.places[0] for node in NODES}
+    cause, effect = located("NET-ROUTE-008", route, leaves=leaves), located("NET-POD-001", pods, leaves=leaves)
     assert bool(find_causes(effect, [cause, effect])) is linked
 
 

@@ -20,6 +20,7 @@ from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import Enforcement, Gap, Participant, PeerKind, Policies, WitnessProbe
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding
 
 _INPUTS = ("objects", "endpoints", "namespaces", "accounts", "services", "settings")
@@ -131,7 +132,7 @@ def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforce
 
 
 def _subject(cluster: str, direction: Direction) -> str:
-    return f"{direction.value} of the database pods of {cluster}"
+    return f"{direction.value} of the database pods of " + RegionRef(cluster)
 
 
 def _finding(world: World, excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
@@ -149,7 +150,7 @@ def _finding(world: World, excess: ExcessFlows, probe: WitnessProbe | None) -> F
         cause = "the pod uses hostNetwork, and network policy does not apply to it"
     # Waivers match the subject: without rule and ports, accepting one flow would accept every later one.
     return Finding(
-        f"{_subject(pod.cluster, excess.direction)}: {allows} undeclared {witness.extent}",
+        _subject(pod.cluster, excess.direction) + f": {allows} undeclared {witness.extent}",
         _EXPECTED,
         f"witness: {source} -> {target}, {witness.packet}; {_describe_probe(probe)}",
         cause,

@@ -24,6 +24,7 @@ from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan
+from meshproof.model.subjects import PathRef
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 CaseKey = Callable[[ObservedFlow], Hashable]
@@ -177,7 +178,7 @@ def group_by_peers(flows: Iterable[ObservedFlow]) -> FlowGroups:
 
 def flow_subject(flow: ObservedFlow) -> str:
     """Return "SOURCE -> TARGET" for a finding."""
-    return f"{describe_participant(flow.source)} -> {describe_participant(flow.target)}"
+    return PathRef(describe_participant(flow.source), describe_participant(flow.target))
 
 
 def format_flows(group: Iterable[ObservedFlow]) -> str:
@@ -226,7 +227,7 @@ def _coverage_gaps(
     gaps = unprobed_findings(required, {key(flow) for flow in flows if flow.target.family == 4})
     if plan.dual_stack:
         to_pods = {key(flow) for flow in flows if flow.target.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)}
-        cases = {case: f"{name} (IPv6)" for case, name in required.items() if case in to_pods}
+        cases = {case: name + " (IPv6)" for case, name in required.items() if case in to_pods}
         gaps += unprobed_findings(cases, {key(flow) for flow in flows if flow.target.family == 6})
     if gaps and not any(flow.source.kind is PeerKind.MEMBER for flow in flows):
         unused = (replace(gap, error=f"{gap.error}; {USE_REAL_PODS}") for gap in unused_test_pods(enforcement))

@@ -7,6 +7,7 @@ from enum import Enum
 from functools import cached_property
 
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.model.subjects import NodeRef, PodRef, RegionRef, Subject
 
 PROPAGATION_MODES = frozenset({ProbeMode.LABELLED_LATER, ProbeMode.ESTABLISHED, ProbeMode.AFTER_RESTART})
 """Probe modes that test policy propagation (NET-POL-015)."""
@@ -115,16 +116,16 @@ def _describe_kind(participant: Participant) -> str:
     region = participant.region
     match participant.kind:
         case PeerKind.ROLE:
-            return f"{participant.role} pods of {region}"
+            return f"{participant.role} pods of " + RegionRef(region)
         case PeerKind.MEMBER:
-            return f"{region}/{participant.name}"
+            return PodRef(region, participant.name)
         case PeerKind.NO_ROLE:
-            return f"pods of {region} without a role"
+            return "pods of " + RegionRef(region) + " without a role"
         case PeerKind.NODE:
-            return f"node {participant.name} of {region}"
+            return Subject(f"node {participant.name} of {region}", NodeRef(region, participant.name))
         case PeerKind.DNS:
-            return f"DNS of {region}"
+            return "DNS of " + RegionRef(region)
         case PeerKind.OUTSIDE:
             return f"external host {participant.address}"
         case PeerKind.API_SERVER:
-            return f"API server of {region}"
+            return "API server of " + RegionRef(region)

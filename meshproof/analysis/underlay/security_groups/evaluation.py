@@ -33,6 +33,7 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni, DatabasePlan, Encapsulation, Encryption, Plan
+from meshproof.model.subjects import ObjectRef, RegionRef
 from meshproof.model.verdict import Finding
 
 ECHO_REQUEST = icmp_detail(8, 0)
@@ -94,7 +95,7 @@ class AttachedGroups:
     @property
     def name(self) -> str:
         """The subject prefix for findings, such as "us-east-1: security group mesh-nodes"."""
-        return f"{self.region}: security group {' with '.join(group.name for group in self.groups)}"
+        return ObjectRef(self.region, f"security group {' with '.join(group.name for group in self.groups)}")
 
     @property
     def rules(self) -> Iterator[SecurityRule]:
@@ -165,14 +166,18 @@ def group_attachments(plan: Plan, networks: CloudNetworks) -> tuple[list[Attache
         instances = [instance for instance in networks.instances if instance.region == region.name]
         if len(instances) < region.node_count:
             gaps.append(
-                Finding(f"instances of {region.name}", f"{region.node_count} instances", f"{len(instances)} observed")
+                Finding(
+                    "instances of " + RegionRef(region.name),
+                    f"{region.node_count} instances",
+                    f"{len(instances)} observed",
+                )
             )
         for instance in instances:
             missing = [name for name in instance.groups if (region.name, name) not in known]
             if missing or not instance.groups:
                 gaps.append(
                     Finding(
-                        f"{region.name}: instance {instance.node or instance.address}",
+                        ObjectRef(region.name, f"instance {instance.node or instance.address}"),
                         "the rules of its security groups to be observed",
                         f"no facts for {format_list(missing)}" if missing else "no security group reported",
                     )

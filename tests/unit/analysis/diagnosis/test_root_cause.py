@@ -11,10 +11,11 @@ from meshproof.analysis.diagnosis.root_cause import (
     Violation,
     find_causes,
     find_root_cause,
-    regions_named,
+    locate_violation,
 )
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.layer import Layer
+from meshproof.model.subjects import ClusterRef, NodeRef, locate
 from meshproof.model.verdict import Finding, conclude
 
 
@@ -96,12 +97,23 @@ def test_cause_and_effect_share_region():
     assert find_causes(violations[1], violations) == (), "an independent cause"
 
 
+def located(requirement: str, *subjects: str, leaves=()) -> Violation:
+    return locate_violation(load_catalogue().get(requirement), None, [locate(each) for each in subjects], leaves)
+
+
 def test_subject_without_region_matches_any():
-    regions = ["eastus", "eastus2", "north-1"]
-    assert regions_named(["eastus/node-1 -> north-1/node-2"], regions) == {"eastus", "north-1"}
-    assert regions_named(["eastus2-node-1"], regions) == {"eastus2"}
-    assert regions_named(["eastus/node-1", "10.0.0.0/24"], regions) == frozenset()
-    assert regions_named([], regions) == frozenset()
+    assert located("NET-POD-001", NodeRef("eastus", "node-1"), "10.0.0.0/24").regions == frozenset()
+    assert located("NET-POD-001").regions == frozenset()
+
+
+@pytest.mark.parametrize(
+    "subject", [ClusterRef("us-east-2"), NodeRef("us-east-2", "node-1"), NodeRef("us-east-2", "us-east")]
+)
+def test_region_is_not_found_in_another_name(subject):
+    effect = located("NET-POD-001", subject)
+    assert effect.regions == {"us-east-2"}
+    for region, causes in (("us-east", ()), ("us-east-2", ("NET-ROUTE-005",))):
+        assert find_causes(effect, [located("NET-ROUTE-005", ClusterRef(region)), effect]) == causes
 
 
 def test_verdict_layer_is_lowest_finding_layer():
