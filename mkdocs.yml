@@ -44,6 +44,7 @@ nav:
       - reference/commands.md  # generated
       - reference/environment.md
       - reference/support.md
+      - reference/security.md
       - reference/gate.md
       - reference/reports.md
       - reference/html-report.md

@@ -212,6 +212,7 @@ def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
             policy_peers=topology.policy_peers,
         ),
         kubeconfig=folder.verifier_kubeconfig,
+        tier="secrets",  # applies if the file is used to attach to the lab
     )
     folder.environment.write_text(environment.to_yaml())
 

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from http.client import responses
 
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiError, ApiTlsError, KubeconfigError, ProbeError
+from meshproof.kube.errors import ApiError, ApiTlsError, KubeconfigError, LoginError, ProbeError
 from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.errors import ProvisionError, UnreachableError
 
@@ -19,6 +19,8 @@ def connected(handle: ClusterHandle, error_type: type[ProvisionError] = Unreacha
     try:
         with closing(Cluster(handle)) as cluster:
             yield cluster
+    except LoginError as error:  # the plugin's output may hold credentials
+        raise error_type(str(error), remedy=f"to see the plugin's message, run {_kubectl_version(handle)}") from None
     except KubeconfigError as error:
         remedy = 'correct that setting; "Verify existing clusters" in the manual lists what is supported'
         raise error_type(str(error), remedy=remedy) from None
@@ -29,6 +31,10 @@ def connected(handle: ClusterHandle, error_type: type[ProvisionError] = Unreacha
         raise error_type(what, where=cluster.description, observed=observed, cause=cause, remedy=remedy) from None
     except ProbeError as error:
         raise error_type("a command in a pod failed", where=handle.region, observed=str(error)) from None
+
+
+def _kubectl_version(handle: ClusterHandle) -> str:
+    return f"KUBECONFIG={handle.kubeconfig} kubectl --context {handle.context} version"
 
 
 def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
@@ -43,16 +49,16 @@ def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
         0: (
             "the API server is unreachable",
             "a wrong address, a firewall, a proxy, a missing VPN, or a stopped server",
-            f"compare with KUBECONFIG={handle.kubeconfig} kubectl --context {handle.context} version",
+            f"compare with {_kubectl_version(handle)}",
         ),
         HTTPStatus.UNAUTHORIZED: (
             "the API server does not accept the credentials",
             "the token or certificate in the kubeconfig has expired, or is another cluster's",
-            "renew the kubeconfig's credentials",
+            "renew the kubeconfig's credentials; for the verifier, run `meshproof kubeconfig FILE`",
         ),
         HTTPStatus.FORBIDDEN: (
             "an RBAC permission is missing",
             "",
-            "apply the output of `meshproof rbac FILE` (for outages, with --disruption) and use its ServiceAccount",
+            "run `meshproof rbac FILE --apply` (for outages, with --disruption) and use its ServiceAccount",
         ),
     }.get(error.status, ("the API server returned an error", "", ""))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.suggestions import did_you_mean
+from meshproof.model.tier import Tier
 from meshproof.provision.errors import EnvironmentSpecError, ProvisionError
 from meshproof.provision.extras import require_extra
 from meshproof.provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
@@ -152,6 +153,7 @@ def allow_disruption(fleet: Fleet, token: str) -> Fleet:
         fleet,
         capabilities=fleet.capabilities | {Capability.DISRUPTION},
         outage_modes=fleet.outage_modes | modes,
+        tier=Tier.DISRUPTION,
     )
 
 

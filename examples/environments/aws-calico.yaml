@@ -7,6 +7,7 @@ profile: aws-calico
 
 # One file with a context for each region. Relative paths are resolved from this file's directory.
 kubeconfig: ~/.kube/config
+tier: secrets  # root on every node and in the database; read-only, probes and node-access grant less
 
 cni:
   kind: calico-bgp

@@ -5,6 +5,7 @@
 name: azure-cilium
 profile: azure-cilium
 kubeconfig: ~/.kube/config
+tier: secrets  # root on every node and in the database; read-only, probes and node-access grant less
 
 cni:
   kind: cilium-clustermesh

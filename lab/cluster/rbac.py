@@ -58,7 +58,7 @@ def mesh_roles(cni: Cni) -> list[KubeObject]:
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
     """Return the output of `meshproof rbac` with every capability enabled."""
     fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
-    return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region, policy_dry_run=True))]
+    return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region))]
 
 
 def _cluster_role(name: str, rules: Sequence[_Rule]) -> KubeObject:

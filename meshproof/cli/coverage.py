@@ -9,13 +9,16 @@ from __future__ import annotations
 import inspect
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import NoReturn
 
 from meshproof.fixtures.checks import Check, all_checks
 from meshproof.model.catalogue import load_catalogue, missing_capability_verdict
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.verdict import Outcome, Verdict, not_tested
+from meshproof.model.tier import Tier
+from meshproof.model.verdict import Outcome, Verdict
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
+from meshproof.provision.provider import allow_disruption
 from meshproof.reporting.aggregation import RunResults, aggregate_results
 from meshproof.reporting.results import CheckResult
 from meshproof.scenarios.survival.experiments import missing_outage_verdict
@@ -36,21 +39,18 @@ class _Placeholder:
     __getattr__ = __iter__ = __len__ = __getitem__ = _use
 
 
-def predict_coverage(fleet: Fleet, denied: Mapping[str, str], *, all_outages: bool = False) -> RunResults:
+def predict_coverage(fleet: Fleet, *, all_outages: bool = False) -> RunResults:
     """Return the results of a run in which every tested requirement is met.
 
     The remarks of a met requirement are the conditions for testing it that only a run can observe.
 
     Args:
         fleet: its clusters are not contacted.
-        denied: by requirement, the command that grants a permission that it lacks.
         all_outages: as `--outages all`.
     """
     selected, results = [], []
     for check in all_checks():
         verdict = _skip_verdict(check, fleet, all_outages)
-        if verdict is None and check.requirement in denied:
-            verdict = not_tested("", f"needs an RBAC permission: {denied[check.requirement]}")
         conditions = () if verdict else _conditions(check, fleet)
         verdict = verdict or Verdict(Outcome.MET, "", "")
         selected.append(
@@ -63,6 +63,17 @@ def predict_coverage(fleet: Fleet, denied: Mapping[str, str], *, all_outages: bo
             )
         )
     return aggregate_results(load_catalogue(), selected, results, lost={}, fleet=fleet, narrowed=False)
+
+
+def tier_coverage(fleet: Fleet, *, all_outages: bool = False) -> dict[Tier, list[str]]:
+    """Return the ids of the requirements that each tier adds to what a run of this environment would test."""
+    added: dict[Tier, list[str]] = {}
+    for tier in Tier:
+        at_tier = allow_disruption(fleet, fleet.plan.name) if tier is Tier.DISRUPTION else replace(fleet, tier=tier)
+        tested = predict_coverage(at_tier, all_outages=all_outages).with_outcome(Outcome.MET)
+        below = {identifier for ids in added.values() for identifier in ids}
+        added[tier] = [row.requirement.id for row in tested if row.requirement.id not in below]
+    return added
 
 
 def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool) -> Verdict | None:

@@ -15,7 +15,8 @@ COMMANDS = {
     "Verify": {
         "init": "Draft an environment file from running clusters.",
         "validate": "Check an environment file without contacting a cluster.",
-        "rbac": "Print the RBAC manifest that an environment file needs.",
+        "rbac": "Print or apply the RBAC manifest that an environment file needs.",
+        "kubeconfig": "Write a kubeconfig with expiring tokens for that ServiceAccount.",
         "doctor": "Check access to the clusters, and show what a run would test.",
         "outage": "Show the outages that a run would inject, and their predicted impact.",
         "run": "Verify an environment and write the reports.",

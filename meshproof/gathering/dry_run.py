@@ -35,6 +35,8 @@ class Diagnostic:
 def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
     """Dry-run the pods, and compare the probe pods of all nodes with the quotas. Raises ApiError."""
     namespace = fleet.probe_namespace
+    if Capability.PROBE_PODS not in fleet.effective_capabilities:
+        return
     if not cluster.has_namespace(namespace):
         cluster.create(NAMESPACES, temporary_namespace(fleet), dryRun="All")
         yield Diagnostic("warning", f"pods cannot be dry-run until namespace {namespace} exists; a run creates it")
@@ -56,7 +58,7 @@ def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
     yield from (Diagnostic("error", f"{', '.join(kinds)} pods: {reason}") for reason, kinds in refused.items())
     if not refused:
         yield Diagnostic("ok", f"dry run of {', '.join(admitted)} pods")
-        count = len(nodes) * (fleet.probes_per_node + (Capability.NODE_PROBES in fleet.capabilities))
+        count = len(nodes) * (fleet.probes_per_node + (Capability.NODE_PROBES in fleet.effective_capabilities))
         yield from _check_quotas(cluster, admitted["probe"], count)
 
 

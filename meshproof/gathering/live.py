@@ -179,6 +179,9 @@ class LiveSource:
             mesh, ttl = self.mesh(run, fleet), POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
             preflight.check(mesh)
+            if Capability.PROBE_PODS not in fleet.effective_capabilities:
+                write_text(run.probes, to_json(ProbeSet(deploy.run_label(run.id), fleet.probe_namespace, "", ())))
+                return
             deploy.delete_expired(mesh)
             progress.stage("nodes")
             wait_for_nodes(mesh, environment_ready)

@@ -68,7 +68,7 @@ class Cluster:
             self._transport = transport = Transport(handle.kubeconfig, handle.context)
         except KubeconfigError as error:
             pod_id = f"region {handle.region}: kubeconfig {handle.kubeconfig}"
-            raise KubeconfigError(f"{pod_id}: context {handle.context!r} cannot be used: {error}") from None
+            raise type(error)(f"{pod_id}: context {handle.context!r} cannot be used: {error}") from None
         self.region, self.server, self.ca_bundle = handle.region, transport.server, transport.ca_bundle
         proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
         self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"

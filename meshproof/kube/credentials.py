@@ -13,6 +13,7 @@ import subprocess
 from base64 import b64encode
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -27,11 +28,13 @@ from meshproof.kube.config import (
     file_or_data,
     invalid_field,
 )
-from meshproof.kube.errors import KubeconfigError
+from meshproof.kube.errors import KubeconfigError, LoginError
 from meshproof.kube.redaction import register, register_variables
 
 PLUGIN_TIMEOUT = timedelta(seconds=60)
 PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
+LOGIN_COMMANDS = {"aws": "aws sso login", "gke-gcloud-auth-plugin": "gcloud auth login", "kubelogin": "az login"}
+"""The usual way to start a session, by exec plugin."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -180,12 +183,18 @@ def _plugin_output(plugin: ExecSettings, cluster: ClusterSettings) -> bytes:
             timeout=PLUGIN_TIMEOUT.total_seconds(),
         )
     except OSError as error:
-        problem = f"cannot be started: {error.strerror}. {' '.join(plugin.install_hint.split())}".strip()
+        hint = " ".join(plugin.install_hint.split())
+        raise KubeconfigError(
+            f"exec plugin {plugin.command} cannot be started: {error.strerror}. {hint}".strip()
+        ) from None
     except subprocess.TimeoutExpired:
-        problem = f"did not finish within {PLUGIN_TIMEOUT.total_seconds():g} s; log in with kubectl first"
+        problem = f"did not finish within {PLUGIN_TIMEOUT.total_seconds():g} s"
     except subprocess.CalledProcessError as error:
-        problem = f"exited with code {error.returncode}; its output may hold credentials, run kubectl to see it"
-    raise KubeconfigError(f"exec plugin {plugin.command} {problem}")
+        problem = f"exited with code {error.returncode}"
+    login = LOGIN_COMMANDS.get(Path(plugin.command).name)
+    raise LoginError(
+        f"exec plugin {plugin.command} {problem}; log in again" + (f", as with `{login}`" if login else "")
+    )
 
 
 def _cluster_info(cluster: ClusterSettings) -> dict[str, Any]:

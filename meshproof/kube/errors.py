@@ -19,6 +19,10 @@ class KubeconfigError(ProbeError):
     """A kubeconfig, or a credential that it refers to, cannot be used."""
 
 
+class LoginError(KubeconfigError):
+    """An exec plugin ran but gave no credential, as after a session has expired."""
+
+
 class RequestError(ProbeError):
     """An API or exec request failed.
 

@@ -21,6 +21,7 @@ NO_SIDECAR_ANNOTATIONS = {"linkerd.io/inject": "disabled", "consul.hashicorp.com
 # The first match applies. Webhooks and admission policies come first, because the rest of their message is free text.
 _REMEDIES = {
     r"failed calling webhook": "repair that webhook, or exempt the namespace from it",
+    r"AdmissionPolicy 'meshproof-": "run `meshproof rbac FILE --apply` again, and exempt it from mutating webhooks",
     r"admission webhook|AdmissionPolicy": (
         "set what the policy requires (probes.labels, probes.image, probes.resources, probes.priority_class, "
         "probes.host_network), or exempt the namespace from it"

@@ -14,11 +14,12 @@ from typing import Any
 
 import yaml
 
-from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Fleet
+from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, MINIMUM_TIER, Capability, Fleet
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.suites import SUITES, SuiteError, added_suites
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict, not_applicable, not_tested
 
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML can be built without libyaml
@@ -26,8 +27,8 @@ _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML can be built w
 ALL = "all"
 """Every requirement, as an entry of `scope`."""
 
-_EXPECTED = frozenset({Capability.NODE_PROBES, Capability.DATABASE})
-"""Not opt-ins: without them, the routes and the database that the file describes cannot be verified."""
+EXPECTED_KEYS = frozenset({ENABLED_BY[Capability.NODE_PROBES], ENABLED_BY[Capability.DATABASE]})
+"""Keys that are opt-ins only if `scope.exclude` names them: without them, routes and SQL cannot be verified."""
 
 
 class Severity(str, Enum):
@@ -135,8 +136,11 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
     if no_database and missing & {Capability.DATABASE, Capability.DATABASE_WORKLOAD}:
         step = "a lab started with --database" if fleet.plan.database else ENABLED_BY[Capability.DATABASE_WORKLOAD]
         return not_tested("", f"needs {step}", opt_in=True)
-    steps = dict.fromkeys(step for capability, step in ENABLED_BY.items() if capability in missing)
-    return not_tested("", f"needs {' and '.join(steps)}", opt_in=not missing <= _EXPECTED)
+    steps = [step for capability, step in ENABLED_BY.items() if capability in needs - fleet.enabled_capabilities]
+    if (tier := max(MINIMUM_TIER.get(each, Tier.READ_ONLY) for each in missing)) > fleet.tier:
+        steps.append(ENABLED_BY[Capability.DISRUPTION] if tier is Tier.DISRUPTION else f"the tier {tier}")
+    expected = EXPECTED_KEYS.difference(fleet.plan.scope.exclude)
+    return not_tested("", f"needs {' and '.join(dict.fromkeys(steps))}", opt_in=not expected.issuperset(steps))
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from meshproof.model.plan import BgpTopology, Plan
+from meshproof.model.tier import Tier
 
 DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
 
@@ -32,6 +33,18 @@ class Capability(str, Enum):
 
     CLOUD_NETWORK = "cloud-network"
     """The VPC configuration is available from the cloud API, a file or the lab."""
+
+    PROBE_PODS = "probe-pods"
+    """A run may create unprivileged pods. Follows from the tier, as do the next three."""
+
+    CNI_AGENTS = "cni-agents"
+    """A run may exec into the CNI's agents."""
+
+    SECRETS = "secrets"
+    """A run may read the database's Secrets and exec into its pods."""
+
+    POLICY_UPDATES = "policy-updates"
+    """A run may submit updates of network policies as a dry run. RBAC cannot allow only a dry run."""
 
     NODE_PROBES = "node-probes"
     """Probe pods may use the host network."""
@@ -105,7 +118,24 @@ ENABLED_BY = {
     Capability.OUTSIDE: "the outside section",
     Capability.DISRUPTION: "--allow-disruption",
 }
-"""All other capabilities, with the key or flag that enables each. A check that lacks one is not tested."""
+"""Capabilities with the key or flag that enables each. A check that lacks one is not tested."""
+
+GRANTED_BY = {
+    Capability.PROBE_PODS: Tier.PROBES,
+    Capability.CNI_AGENTS: Tier.NODE_ACCESS,
+    Capability.SECRETS: Tier.SECRETS,
+    Capability.POLICY_UPDATES: Tier.DISRUPTION,
+}
+"""Capabilities that need nothing but a tier."""
+
+MINIMUM_TIER = GRANTED_BY | {
+    Capability.PROBE_TRAFFIC: Tier.PROBES,
+    Capability.DATABASE: Tier.PROBES,
+    Capability.NODE_PROBES: Tier.NODE_ACCESS,
+    Capability.PACKET_CAPTURE: Tier.NODE_ACCESS,
+    Capability.DISRUPTION: Tier.DISRUPTION,
+}
+"""The tier below which a fleet lacks a capability, even if its key is set."""
 
 
 class VantageKind(str, Enum):
@@ -267,6 +297,7 @@ class Fleet:
         cloud_facts: the source of the VPC configuration: "aws", "azure", a file path, or None.
         cloud_account: set if the nodes were provisioned by meshproof or the file opts in to cloud outages.
         identities: one per region, for reports only.
+        tier: limits `effective_capabilities`.
     """
 
     plan: Plan
@@ -289,11 +320,17 @@ class Fleet:
     cloud_facts: str | None = None
     cloud_account: CloudAccount | None = None
     identities: tuple[ClusterIdentity, ...] = ()
+    tier: Tier = Tier.DISRUPTION
 
     @property
     def effective_capabilities(self) -> frozenset[Capability]:
-        """The provider's capabilities and those that follow from them."""
-        given = self.capabilities
+        """The enabled capabilities that the tier allows."""
+        return self.enabled_capabilities - {each for each, tier in MINIMUM_TIER.items() if tier > self.tier}
+
+    @property
+    def enabled_capabilities(self) -> frozenset[Capability]:
+        """The provider's capabilities and those that follow from them, regardless of the tier."""
+        given = self.capabilities.union(GRANTED_BY)
         implied = {
             Capability.NATIVE_ROUTING: self.plan.vpc_routes_pods,
             Capability.ENCRYPTION: self.plan.encrypted,

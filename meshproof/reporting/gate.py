@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import date
 
 from meshproof.model.catalogue import ALL, Level, Requirement
@@ -21,6 +21,8 @@ _UNTESTED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED)
 
 WAIVER_LINE = "{status}: {requirement} for {object}, until {expiry}, by {owner}: {reason}"
 """Formats an entry of `waivers` in compliance.json."""
+
+EXCLUSIONS_LINE = "scope.exclude no longer needs {}; until you remove that, an inconclusive verdict passes the gate"
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,17 @@ class Gate:
     def untested_in_scope(self) -> tuple[RequirementResult, ...]:
         """The requirements that fail the gate although no test has failed."""
         return tuple(row for row in self.blocking if row.verdict in _UNTESTED)
+
+    @property
+    def unneeded_exclusions(self) -> tuple[str, ...]:
+        """The entries of `scope.exclude` that keep only met requirements out of the scope, and so can only hide."""
+
+        def is_unneeded(name: str) -> bool:
+            scope = replace(self.scope, exclude=tuple(each for each in self.scope.exclude if each != name))
+            added = filter(replace(self, scope=scope).in_scope, self.results.rows)
+            return {row.verdict for row in added if not self.in_scope(row)} == {Outcome.MET}
+
+        return () if self.narrowed else tuple(filter(is_unneeded, self.scope.exclude))
 
     @property
     def expired(self) -> tuple[Waiver, ...]:

@@ -14,7 +14,7 @@ from meshproof.reporting.aggregation import RequirementResult
 from meshproof.reporting.compliance import Report
 from meshproof.reporting.diagnosis import root_cause_data
 from meshproof.reporting.drift import format_drift
-from meshproof.reporting.gate import WAIVER_LINE, Gate
+from meshproof.reporting.gate import EXCLUSIONS_LINE, WAIVER_LINE, Gate
 from meshproof.storage.run_folder import count_retries
 
 # Limits for terminal output. compliance.json and the evidence files are complete.
@@ -94,6 +94,8 @@ def _print_gate(terminal: Terminal, gate: Gate) -> None:
         terminal.write_line(f"in scope but not tested: {format_list(ids)} ({reason})", yellow=True)
     if untested:
         terminal.write_line("  remedy    enable them, or list them in scope.exclude")
+    if gate.unneeded_exclusions:
+        terminal.write_line(f"warning: {EXCLUSIONS_LINE.format(format_list(gate.unneeded_exclusions))}", yellow=True)
     for waiver in gate.waiver_data:
         terminal.write_line(f"waiver {WAIVER_LINE.format(**waiver)}", red=waiver["status"] == "expired")
 

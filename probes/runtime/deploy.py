@@ -334,7 +334,7 @@ def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, m
     shared = namespace == fleet.probe_namespace
     for number in range(1, per_node + 1):
         yield ProbePod(region, node, fleet.probe_namespace, pod_name(run, node, str(number)), False, is_client=shared)
-    if Capability.NODE_PROBES in fleet.capabilities:
+    if Capability.NODE_PROBES in fleet.effective_capabilities:
         yield ProbePod(
             region, node, fleet.probe_namespace, pod_name(run, node, "host"), on_host=True, may_enter=may_enter
         )

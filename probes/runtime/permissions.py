@@ -104,7 +104,7 @@ POD_SELECTING = (
 )
 """API group and resource of the kinds that send traffic to, adopt or count the pods that they select."""
 
-TIMER_ACCOUNT = "outage-timer"
+VERIFIER_ACCOUNT, TIMER_ACCOUNT = "verifier", "outage-timer"
 
 
 @dataclass(frozen=True)
@@ -140,16 +140,12 @@ class FeatureRole:
     Attributes:
         required: whether the preflight check refuses a run without it. Otherwise only its own checks are inconclusive.
         account: the ServiceAccount in the probe namespace to which it is bound.
-        enables: the requirement that is not tested without this optional role.
-        option: the option of `meshproof rbac` that includes it, if a run's own options do not imply it.
     """
 
     name: str
     rules: tuple[RbacRule, ...]
     required: bool = True
-    account: str = "verifier"
-    enables: str = ""
-    option: str = ""
+    account: str = VERIFIER_ACCOUNT
 
 
 def planned_cni_namespace(plan: Plan) -> str:
@@ -157,16 +153,13 @@ def planned_cni_namespace(plan: Plan) -> str:
     return plan.cni_settings.namespace or (CALICO_NAMESPACES[0] if plan.cni is Cni.CALICO_BGP else CILIUM_NAMESPACE)
 
 
-def roles(
-    fleet: Fleet, region: str, cni_namespace: str | None = None, *, policy_dry_run: bool = False
-) -> tuple[FeatureRole, ...]:
+def roles(fleet: Fleet, region: str, cni_namespace: str | None = None) -> tuple[FeatureRole, ...]:
     """Return the roles that the fleet's CNI and capabilities need in one region's cluster.
 
     Args:
         fleet: its clusters are not contacted.
         region: selects the database namespace.
         cni_namespace: where the CNI's agents run; by default `planned_cni_namespace`.
-        policy_dry_run: include `update` on all policies, because RBAC cannot allow only a dry run.
     """
     cni, enabled = fleet.plan.cni, fleet.effective_capabilities
     cni_namespace = cni_namespace or planned_cni_namespace(fleet.plan)
@@ -174,47 +167,46 @@ def roles(
     needed = [
         FeatureRole("verifier", cluster_rules(cni)),
         FeatureRole("dns-reader", dns_rules(fleet.plan.dns), required=False),
-        FeatureRole("prober", probe_rules(fleet.probe_namespace)),
-        FeatureRole("quota-reader", quota_rules(fleet.probe_namespace), required=False),
-        FeatureRole("agent-reader", agent_rules(cni, cni_namespace)),
-        *_policy_roles(fleet, dry_run=policy_dry_run),
+        FeatureRole("cni-reader", component_rules(cni, cni_namespace)),
+        *_policy_roles(fleet),
     ]
-    if (clients := client_namespace(fleet, region)) != fleet.probe_namespace:
-        needed.append(FeatureRole("client-prober", probe_rules(clients) + selector_rules(clients)))
-    if fleet.pod_settings.labels:
-        needed.append(FeatureRole("selector-reader", selector_rules(fleet.probe_namespace)))
-    if Capability.FEDERATION in enabled:
-        rules = global_service_rules(cni, fleet.probe_namespace)
-        needed.append(FeatureRole("global-service", rules, required=False, enables="MESH-CP-018"))
-    if Capability.DATABASE_PODS in enabled:
+    if Capability.PROBE_PODS in enabled:
+        needed.append(FeatureRole("prober", probe_rules(fleet.probe_namespace)))
+        needed.append(FeatureRole("quota-reader", quota_rules(fleet.probe_namespace), required=False))
+        if (clients := client_namespace(fleet, region)) != fleet.probe_namespace:
+            needed.append(FeatureRole("client-prober", probe_rules(clients) + selector_rules(clients)))
+        if fleet.pod_settings.labels:
+            needed.append(FeatureRole("selector-reader", selector_rules(fleet.probe_namespace)))
+    if Capability.CNI_AGENTS in enabled and cni is not Cni.NATIVE:
+        needed.append(FeatureRole("agent-reader", _exec_rules(cni_namespace, "to query the CNI's agents")))
+    if {Capability.FEDERATION, Capability.CNI_AGENTS} <= enabled:
+        needed.append(FeatureRole("global-service", global_service_rules(cni, fleet.probe_namespace)))
+    if {Capability.DATABASE_PODS, Capability.SECRETS} <= enabled:
         needed.append(FeatureRole("database-reader", database_rules(database)))
     if {Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD} <= enabled:
         needed.append(FeatureRole("workload-reader", workload_rules(database) + workload_cluster_rules()))
-        needed.append(FeatureRole("database-certificates", certificate_rules(database)))
+        if Capability.SECRETS in enabled:
+            needed.append(FeatureRole("database-certificates", certificate_rules(database)))
     if Capability.DISRUPTION in enabled:
         needed += _disruption_roles(fleet, cni_namespace, region)
     return tuple(needed)
 
 
-def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[FeatureRole]:
+def _policy_roles(fleet: Fleet) -> Iterator[FeatureRole]:
     if Capability.POLICY not in fleet.capabilities or fleet.plan.policy is None:
         return
     namespace = fleet.plan.policy.namespace or fleet.probe_namespace
-    yield FeatureRole("policy-tester", policy_rules(fleet.plan.cni, namespace) + selector_rules(fleet.probe_namespace))
-    if namespace != fleet.probe_namespace:
+    rules = policy_rules(fleet.plan.cni, namespace) + selector_rules(fleet.probe_namespace)
+    may_patch = Capability.PROBE_PODS in fleet.effective_capabilities
+    yield FeatureRole("policy-tester", tuple(rule for rule in rules if may_patch or rule.verb != "patch"))
+    if namespace != fleet.probe_namespace and Capability.PROBE_PODS in fleet.effective_capabilities:
         yield FeatureRole("policy-prober", probe_rules(namespace) + selector_rules(namespace))
-    if Capability.NODE_PROBES in fleet.capabilities:
+    if Capability.NODE_PROBES in fleet.effective_capabilities:
         yield FeatureRole("policy-node-ports", node_port_rules(namespace), required=False)
     if Capability.DISRUPTION in fleet.capabilities:
         yield FeatureRole("temporary-policy", policy_disruption_rules(namespace))
-    if dry_run:
-        yield FeatureRole(
-            "policy-dry-run",
-            policy_admission_rules(fleet.plan.cni),
-            required=False,
-            enables="NET-POL-022",
-            option="--policy-dry-run",
-        )
+    if Capability.POLICY_UPDATES in fleet.effective_capabilities:
+        yield FeatureRole("policy-dry-run", policy_admission_rules(fleet.plan.cni))
 
 
 def _disruption_roles(fleet: Fleet, cni_namespace: str, region: str) -> Iterator[FeatureRole]:
@@ -422,13 +414,12 @@ def global_service_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     )
 
 
-def agent_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
+def component_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to inspect the CNI's components in their namespace."""
     if cni is Cni.NATIVE:
         return ()
     if cni is Cni.CALICO_BGP:
         return (
-            *_exec_rules(namespace, "to read BGP sessions, routes and IP sets in calico-node"),
             *(
                 RbacRule("get", "apps", kind, namespace, "to read Calico's rollout status", name)
                 for kind, name in CALICO_WORKLOADS
@@ -442,7 +433,6 @@ def agent_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
             RbacRule("get", "apps", kind, namespace, "to read Cilium's rollout status", name)
             for kind, name in workloads
         ),
-        *_exec_rules(namespace, "to query the Cilium agents and, from their pods, remote kvstores"),
     )
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -29,7 +28,6 @@ from meshproof.probes.runtime.permissions import (
     FeatureRole,
     RbacRule,
     cluster_rules,
-    planned_cni_namespace,
     roles,
 )
 from meshproof.probes.runtime.selectors import pod_selectors
@@ -72,7 +70,7 @@ def denied_optional_roles(mesh: Mesh, cluster: Cluster) -> list[FeatureRole]:
     """Return the verifier's incomplete optional roles, each with only its denied rules. Raises ProbeError."""
     return [
         replace(role, rules=tuple(denied))
-        for role in roles(mesh.fleet, cluster.region, policy_dry_run=True)
+        for role in roles(mesh.fleet, cluster.region)
         if not role.required
         and role.account == FeatureRole.account
         and (denied := denied_permissions(cluster, role.rules))
@@ -81,19 +79,15 @@ def denied_optional_roles(mesh: Mesh, cluster: Cluster) -> list[FeatureRole]:
 
 def grant_command(mesh: Mesh, region: str, file: str) -> str:
     """Return the command that grants this run's permissions."""
-    command = f"meshproof rbac {file} --region {region}"
-    if Capability.DISRUPTION in mesh.fleet.capabilities:
-        command += " --disruption"
-    with suppress(ApiError):
-        namespace = agents_namespace(mesh.cluster(region), mesh.fleet.plan.cni)
-        if namespace != planned_cni_namespace(mesh.fleet.plan):
-            command += f" --cni-namespace {namespace}"
-    return f"{command} | kubectl --context {mesh.fleet.cluster(region).context} apply -f -"
+    disruption = " --disruption" if Capability.DISRUPTION in mesh.fleet.capabilities else ""
+    return f"meshproof rbac {file} --region {region}{disruption} --apply"
 
 
 def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
     """Raise ProbeError if a namespace lacks what the pods need, or has an object that would select a test pod."""
     fleet, policy = mesh.fleet, mesh.fleet.plan.policy
+    if Capability.PROBE_PODS not in fleet.effective_capabilities:
+        return
     if secrets := fleet.pod_settings.pull_secrets:
         metadata = read_namespace(cluster, fleet.probe_namespace)
         if not metadata or is_owned(metadata):
@@ -146,7 +140,8 @@ def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
     missing += denied_permissions(
         cluster, (each for each in required if each not in base_rules and each.group not in unused)
     )
-    if not any(rule.resource == "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
+    creates_pods = Capability.PROBE_PODS in mesh.fleet.effective_capabilities
+    if creates_pods and all(rule.resource != "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
         purpose = f"because namespace {namespace} does not exist yet"
         rules = (RbacRule(verb, "", "namespaces", None, purpose) for verb in ("create", "delete"))
         missing += denied_permissions(cluster, rules)

@@ -1,20 +1,43 @@
-"""Build the Kubernetes objects that grant the roles of `meshproof.probes.runtime.permissions`."""
+"""Build and apply the Kubernetes objects that grant and restrict the roles of `permissions`."""
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from http import HTTPStatus
+from pathlib import Path
 
+import yaml
+
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.probes.runtime.permissions import RBAC_GROUP, FeatureRole, RbacRule
+from meshproof.probes.runtime.permissions import RBAC_GROUP, TIMER_ACCOUNT, VERIFIER_ACCOUNT, FeatureRole, RbacRule
+from meshproof.probes.runtime.workloads import client_role
+
+INSTALLATION = "meshproof/rbac"
+"""The label of the generated objects. Its value is the probe namespace, which distinguishes installations."""
+
+POLICY = "ValidatingAdmissionPolicy"
+_COLLECTIONS = {
+    "Namespace": ("v1", "namespaces"),
+    "ServiceAccount": ("v1", "serviceaccounts"),
+    "RoleBinding": (f"{RBAC_GROUP}/v1", "rolebindings"),
+    "ClusterRoleBinding": (f"{RBAC_GROUP}/v1", "clusterrolebindings"),
+    "Role": (f"{RBAC_GROUP}/v1", "roles"),
+    "ClusterRole": (f"{RBAC_GROUP}/v1", "clusterroles"),
+    f"{POLICY}Binding": ("admissionregistration.k8s.io/v1", "validatingadmissionpolicybindings"),
+    POLICY: ("admissionregistration.k8s.io/v1", "validatingadmissionpolicies"),
+}
+"""API version and resource by kind, in the order of deletion: the policy outlasts the roles that it restricts."""
 
 
-def probe_namespace(fleet: Fleet) -> dict[str, Any]:
+def probe_namespace(fleet: Fleet) -> KubeObject:
     """Build the probe Namespace, with the strictest Pod Security level that admits this fleet's pods."""
     partitions = fleet.partition_image and Capability.DISRUPTION in fleet.capabilities
-    privileged = partitions or Capability.NODE_PROBES in fleet.capabilities
+    privileged = partitions or Capability.NODE_PROBES in fleet.effective_capabilities
     labels = {"pod-security.kubernetes.io/enforce": "privileged" if privileged else "restricted"}
     labels[OWNED] = "false"  # applying the manifest makes a temporary namespace permanent
     return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fleet.probe_namespace, "labels": labels}}
@@ -22,35 +45,117 @@ def probe_namespace(fleet: Fleet) -> dict[str, Any]:
 
 def rbac_objects(
     fleet: Fleet, roles: Sequence[FeatureRole], runner: tuple[str, str] | None = None
-) -> Iterator[dict[str, Any]]:
+) -> Iterator[KubeObject]:
     """Yield the ServiceAccounts, then a Role or ClusterRole and its binding for each scope of each role.
 
     `runner` is the (namespace, name) of another ServiceAccount that gets the verifier's roles.
     """
-    account_namespace = fleet.probe_namespace
     for account in dict.fromkeys(role.account for role in roles):
-        yield _object("ServiceAccount", account, account_namespace) | {"apiVersion": "v1"}
+        yield _object(fleet, "ServiceAccount", account, fleet.probe_namespace)
     for role in roles:
-        # Installations with different probe namespaces must not replace each other's bindings.
-        name = f"meshproof-{role.name}" + ("" if account_namespace == "meshproof" else f"-{account_namespace}")
-        accounts = [(account_namespace, role.account), *([runner] if runner and role.account == "verifier" else [])]
+        name, accounts = _name(fleet, role.name), _accounts(fleet, role.account, runner)
         for namespace in dict.fromkeys(rule.namespace for rule in role.rules):
             kind = "Role" if namespace else "ClusterRole"
             rules = [rule for rule in role.rules if rule.namespace == namespace]
             purposes = "; ".join(dict.fromkeys(rule.purpose for rule in rules))
-            granted = _object(kind, name, namespace) | {"rules": _policy_rules(rules)}
+            granted = _object(fleet, kind, name, namespace) | {"rules": _policy_rules(rules)}
             granted["metadata"]["annotations"] = {"kubernetes.io/description": f"Needed {purposes}."}
             yield granted
-            yield _object(f"{kind}Binding", name, namespace) | {
+            yield _object(fleet, f"{kind}Binding", name, namespace) | {
                 "roleRef": {"apiGroup": RBAC_GROUP, "kind": kind, "name": name},
                 "subjects": [{"kind": "ServiceAccount", "name": each, "namespace": home} for home, each in accounts],
             }
 
 
-def _object(kind: str, name: str, namespace: str | None) -> dict[str, Any]:
+def admission_objects(
+    fleet: Fleet, roles: Sequence[FeatureRole], runner: tuple[str, str] | None = None
+) -> Iterator[KubeObject]:
+    """Yield the ValidatingAdmissionPolicy that limits the verifier to the pods of this fleet, then its binding."""
+    enabled, client = fleet.effective_capabilities, client_role(fleet)
+    partition = fleet.partition_image if Capability.DISRUPTION in enabled else None
+    capabilities = {
+        "NET_RAW": Capability.NODE_PROBES in enabled,
+        "SYS_ADMIN": Capability.WORKLOAD_PROBES in enabled,
+        "SYS_PTRACE": Capability.WORKLOAD_PROBES in enabled,
+        "NET_ADMIN": partition,
+    }
+    # A role that creates pods needs its other verbs only for those, but RBAC cannot say so.
+    others = [role for role in roles if ("create", "pods") not in ((rule.verb, rule.resource) for rule in role.rules)]
+    rules = [rule for role in others for rule in role.rules]
+    values = {
+        "probeNamespace": fleet.probe_namespace,
+        "images": [fleet.probe_image, *([partition] if partition else [])],
+        "serviceAccounts": ["default", *([client.service_account] if client and client.service_account else [])],
+        "priorityClass": fleet.pod_settings.priority_class or "",
+        "timerAccount": TIMER_ACCOUNT if any(role.account == TIMER_ACCOUNT for role in roles) else "",
+        "hostNetwork": any(capabilities.values()),
+        "capabilities": [name for name, allowed in capabilities.items() if allowed],
+        "execNamespaces": sorted({r.namespace for r in rules if r.namespace and r.resource == "pods/exec"}),
+        "deleteNamespaces": sorted({r.namespace or "" for r in rules if (r.verb, r.resource) == ("delete", "pods")}),
+    }
+    users = [f"system:serviceaccount:{home}:{each}" for home, each in _accounts(fleet, VERIFIER_ACCOUNT, runner)]
+    spec = yaml.safe_load(Path(__file__).with_name("admission.yaml").read_bytes())
+    spec["matchConditions"] = [{"name": "verifier", "expression": f"request.userInfo.username in {json.dumps(users)}"}]
+    spec["variables"][:0] = [{"name": key, "expression": json.dumps(value)} for key, value in values.items()]
+    name = _name(fleet, "probe-pods")
+    yield _object(fleet, POLICY, name) | {"spec": spec}
+    yield _object(fleet, f"{POLICY}Binding", name) | {"spec": {"policyName": name, "validationActions": ["Deny"]}}
+
+
+def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) -> list[str]:
+    """Create or update the objects, then delete the installation's other roles, bindings and policies.
+
+    Returns:
+        The deleted objects, as "KIND NAME".
+
+    Raises:
+        ApiError: a request failed.
+    """
+    paths, deleted = set(), []
+    for each in objects:
+        collection = _collection(each["kind"], each["metadata"].get("namespace"))
+        paths.add(path := f"{collection}/{each['metadata']['name']}")
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            cluster.patch(path, each)
+            continue
+        cluster.create(collection, each)
+    for kind in (kind for kind, (version, _) in _COLLECTIONS.items() if version != "v1"):
+        with suppress_status(HTTPStatus.NOT_FOUND):  # the cluster may be too old for admission policies
+            for each in cluster.items(_collection(kind), labelSelector=f"{INSTALLATION}={installation}"):
+                name = each["metadata"]["name"]
+                if (path := f"{_collection(kind, each['metadata'].get('namespace'))}/{name}") not in paths:
+                    cluster.delete(path)
+                    deleted.append(f"{kind} {name}")
+    return deleted
+
+
+def serves_admission_policies(cluster: Cluster) -> bool:
+    """Return whether the API server has ValidatingAdmissionPolicy v1, as it does from 1.30. Raises ApiError."""
+    with suppress_status(HTTPStatus.NOT_FOUND):
+        cluster.get(_collection(POLICY), limit="1")
+        return True
+    return False
+
+
+def _collection(kind: str, namespace: str | None = None) -> str:
+    version, resource = _COLLECTIONS[kind]
+    scope = f"/namespaces/{namespace}" if namespace else ""
+    return f"/{'apis' if '/' in version else 'api'}/{version}{scope}/{resource}"
+
+
+def _name(fleet: Fleet, name: str) -> str:
+    """Installations with different probe namespaces must not replace each other's objects."""
+    return f"meshproof-{name}" + ("" if fleet.probe_namespace == "meshproof" else f"-{fleet.probe_namespace}")
+
+
+def _accounts(fleet: Fleet, account: str, runner: tuple[str, str] | None) -> list[tuple[str, str]]:
+    return [(fleet.probe_namespace, account), *([runner] if runner and account == VERIFIER_ACCOUNT else [])]
+
+
+def _object(fleet: Fleet, kind: str, name: str, namespace: str | None = None) -> KubeObject:
     scope = {"namespace": namespace} if namespace else {}
-    metadata = {"name": name, **scope, "labels": {"meshproof/rbac": "true"}}
-    return {"apiVersion": f"{RBAC_GROUP}/v1", "kind": kind, "metadata": metadata}
+    metadata = {"name": name, **scope, "labels": {INSTALLATION: fleet.probe_namespace}}
+    return {"apiVersion": _COLLECTIONS[kind][0], "kind": kind, "metadata": metadata}
 
 
 def _policy_rules(rules: Iterable[RbacRule]) -> list[dict[str, list[str]]]:

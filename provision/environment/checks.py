@@ -26,6 +26,7 @@ from meshproof.model.plan import (
 )
 from meshproof.model.suggestions import closest_match
 from meshproof.model.values import serialize_port_range
+from meshproof.model.tier import Tier
 from meshproof.provision.environment.cni_checks import check_cni
 from meshproof.provision.environment.database_checks import check_database
 from meshproof.provision.environment.errors import Location, Problem, one_of
@@ -475,11 +476,14 @@ def _check_external_hosts(environment: Environment) -> Iterator[Problem]:
 
 def _check_host_network(environment: Environment) -> Iterator[Problem]:
     probes = environment.probes
-    enabled = {"capture": probes.capture and "true", "workload_access": probes.workload_access.replace("none", "")}
-    for key, value in enabled.items():
-        if value and not probes.host_network:
+    for key in probes.node_access_keys:
+        value = str(getattr(probes, key)).lower()
+        if probes.host_network is False:
             expected = f"host_network: true as well, or no {key}"
             yield Problem(("probes", key), "requires hostNetwork probe pods", expected, value)
+        elif environment.access_tier < Tier.NODE_ACCESS:
+            expected = f"tier: {Tier.NODE_ACCESS} or higher, or no {key}"
+            yield Problem(("probes", key), f"is above the tier {environment.access_tier}", expected, value)
 
 
 def _check_lab(environment: Environment) -> Iterator[Problem]:

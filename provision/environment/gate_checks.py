@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from meshproof.model.catalogue import ALL, load_catalogue
+from meshproof.model.catalogue import ALL, EXPECTED_KEYS, load_catalogue
 from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.environment.errors import Problem
 from meshproof.provision.environment.model import Environment
@@ -20,7 +20,7 @@ def check_gate(environment: Environment) -> Iterator[Problem]:
     known = {ALL, *ids, *(requirement.area for requirement in requirements)}
     for key, names in (("include", scope.include), ("exclude", scope.exclude)):
         for index, name in enumerate(names):
-            if name not in known:
+            if name not in (known | EXPECTED_KEYS if key == "exclude" else known):
                 advice = f"a requirement id, an area or {ALL}{did_you_mean(name, known)}"
                 yield Problem(("scope", key, index), "is not in the requirement catalogue", advice, name)
             elif key == "exclude" and name in scope.include:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import fields, replace
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 import yaml
 
 from meshproof.kube.config import default_kubeconfig
 from meshproof.model.plan import Cloud, OutageSettings, Plan, RegionPlan
 from meshproof.model.section import adapter, setting
+from meshproof.model.tier import DECLARABLE, Tier
 from meshproof.model.values import FilePath, Soak
 from meshproof.provision.environment.sections.access import Outside, Probes, Ssh
 from meshproof.provision.environment.sections.addons import AddonSettings
@@ -31,6 +32,10 @@ class Environment(Plan, kw_only=True):
     )
     kubeconfig: FilePath | None = setting(
         "the kubeconfig for regions without their own; by default $KUBECONFIG, then ~/.kube/config", default=None
+    )
+    tier: Literal["read-only", "probes", "node-access", "secrets"] | None = setting(
+        "what a run may do in attached clusters; by default probes, or node-access if the section probes needs it",
+        default=None,
     )
     outside: Outside | None = setting("an unauthorized external host to probe from", default=None)
     ssh: Ssh | None = setting("SSH access to the nodes", default=None)
@@ -54,6 +59,15 @@ class Environment(Plan, kw_only=True):
 
     def _cloud(self, default: Cloud = "other") -> Cloud:
         return super()._cloud(self.provider.kind if isinstance(self.provider, AwsSettings | AzureSettings) else default)
+
+    @property
+    def access_tier(self) -> Tier:
+        """`tier`; by default the lowest useful one for attached clusters, and secrets for those that we create."""
+        if self.tier:
+            return DECLARABLE[self.tier]
+        if not isinstance(self.provider, AttachSettings):
+            return Tier.SECRETS
+        return Tier.NODE_ACCESS if self.probes.node_access_keys else Tier.PROBES
 
     @property
     def outage_timer(self) -> bool:

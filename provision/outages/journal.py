@@ -200,6 +200,12 @@ def run_journals_of(environment: str) -> list[Journal]:
     return _journals_in(*managed, *attached)
 
 
+def known_environments() -> set[str]:
+    """Return the names of the labs, the provisioned environments, and those in which a run has created pods."""
+    attached = (path.stem.rpartition("-")[0] for path in _root().glob("*"))
+    return {*attached, *(folder.name for folder in _state_directories())}
+
+
 def _journals_in(*folders: Path) -> list[Journal]:
     return [Journal(path) for folder in folders for path in sorted(folder.glob("*.json"))]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -65,7 +65,7 @@ class AttachProvider:
     ) -> Fleet:
         """End the cloud outages of a killed run, which could make a cluster unreachable, then `connect`."""
         if environment.outages.cloud:
-            handles = _handles(environment)
+            handles = cluster_handles(environment)
             heal_before_attaching(journal_of(Fleet(environment.plan(), self.name, handles, frozenset())), handles)
         return self.connect(environment, progress)
 
@@ -75,27 +75,15 @@ class AttachProvider:
         Raises:
             ProvisionError: lists every unusable cluster.
         """
-        handles = _handles(environment)
+        handles = cluster_handles(environment)
         progress.stage(f"connecting to {len(handles)} API servers")
         require_distinct_clusters(handles, identify(handles, environment.cni))
         require_declared_federation(environment, handles)
-        return Fleet(
-            plan=environment.plan(),
+        return replace(
+            planned_fleet(environment),
             provider=self.name,
-            clusters=handles,
             kubernetes=format_versions(server_versions(handles)),
-            capabilities=capabilities(environment),
-            probe_image=environment.probes.image,
-            probe_namespace=environment.probes.namespace,
-            pod_settings=environment.probes.pod_settings(),
-            probes_per_node=environment.probes.per_node,
-            full_mesh_limit=environment.probes.full_mesh_limit,
             vantage_points=(*external_vantage_points(environment), *node_vantage_points(environment, handles)),
-            database=database_access(environment),
-            outage_timer=environment.outage_timer,
-            partition_image=environment.outages.partition_image,
-            cloud_facts=_optional_str(environment.underlay.cloud_facts),
-            cloud_account=cloud_account(environment),
         )
 
     def persist(
@@ -142,11 +130,33 @@ class AttachProvider:
         return CloudNetworks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))
 
 
-def _handles(environment: Environment) -> tuple[ClusterHandle, ...]:
+def planned_fleet(environment: Environment) -> Fleet:
+    """Return the fleet as the file describes it, without contacting a cluster."""
+    return Fleet(
+        plan=environment.plan(),
+        provider=environment.provider.kind,
+        clusters=cluster_handles(environment),
+        capabilities=capabilities(environment),
+        tier=environment.access_tier,
+        probe_image=environment.probes.image,
+        probe_namespace=environment.probes.namespace,
+        pod_settings=environment.probes.pod_settings(),
+        probes_per_node=environment.probes.per_node,
+        full_mesh_limit=environment.probes.full_mesh_limit,
+        database=database_access(environment),
+        outage_timer=environment.outage_timer,
+        partition_image=environment.outages.partition_image,
+        cloud_facts=_optional_str(environment.underlay.cloud_facts),
+        cloud_account=cloud_account(environment),
+    )
+
+
+def cluster_handles(environment: Environment, kubeconfig: Path | None = None) -> tuple[ClusterHandle, ...]:
+    """Return a handle per region. `kubeconfig` replaces those that the file names."""
     return tuple(
         ClusterHandle(
             region.name,
-            str(environment.kubeconfig_of(region)),
+            str(kubeconfig or environment.kubeconfig_of(region)),
             environment.context_of(region),
             environment.probes.request_timeout,
         )
@@ -158,7 +168,7 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
     """Return the capabilities that the file enables. Disruption can be enabled only on the command line."""
     enabled = {
         Capability.FEDERATION: environment.cni_settings.federation or environment.cni is Cni.CILIUM_CLUSTERMESH,
-        Capability.NODE_PROBES: environment.probes.host_network,
+        Capability.NODE_PROBES: environment.probes.host_network is not False,
         Capability.PACKET_CAPTURE: environment.probes.capture and has_extra("capture"),
         Capability.WORKLOAD_PROBES: environment.probes.workload_access != "none",
         Capability.WORKLOAD_LISTENERS: environment.probes.workload_access == "listen",

@@ -17,7 +17,7 @@ from meshproof.model.facts import Inventory, Node
 from meshproof.model.verdict import Outcome
 
 ROOT = Path(__file__).resolve().parents[2]
-OUTSIDE_THE_MANUAL = [ROOT / "README.md", ROOT / "CONTRIBUTING.md"]
+OUTSIDE_THE_MANUAL = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md"]
 PAGES = [*OUTSIDE_THE_MANUAL, *sorted((ROOT / "docs").rglob("*.md"))]
 MAKEFILE = (ROOT / "Makefile").read_text()
 TARGETS = set(re.findall(r"^([a-z-]+):.*## ", MAKEFILE, flags=re.MULTILINE))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from meshproof.cli.coverage import predict_coverage
+from meshproof.cli.coverage import predict_coverage, tier_coverage
 from meshproof.cli.output import StatusLine, json_option
 from meshproof.gathering.dry_run import Diagnostic, check_admission
 from meshproof.kube.cluster import Cluster
@@ -19,6 +19,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime import preflight
 from meshproof.probes.runtime.identity import identify_clusters
@@ -31,7 +32,7 @@ from meshproof.provision.extras import extras_for, has_extra, missing_extra
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.providers.attach import AttachProvider
 from meshproof.reporting.aggregation import RequirementResult
-from meshproof.reporting.gate import Gate
+from meshproof.reporting.gate import EXCLUSIONS_LINE, Gate
 
 _HEADINGS = {
     "tested": "Would be tested",
@@ -61,18 +62,19 @@ def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool
         if disruption:
             fleet = provider.allow_disruption(fleet, fleet.plan.name)
         with closing(Mesh(fleet, "doctor")) as mesh:
-            diagnostics, denied = _examine(mesh, shlex.quote(str(file)))
-    results = predict_coverage(fleet, denied, all_outages=outages == "all")
+            diagnostics = _examine(mesh, shlex.quote(str(file)))
+    results = predict_coverage(fleet, all_outages=outages == "all")
+    tiers = tier_coverage(fleet, all_outages=outages == "all")
     gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
     if local := list(_check_file(environment, gate)):
         diagnostics[str(file)] = local
     failed = any(each.level == "error" for group in diagnostics.values() for each in group)
     if as_json:
-        click.echo(json.dumps(_as_data(diagnostics, gate), indent=2))
+        added = [{"name": str(tier), "grants": tier.grants, "adds": ids} for tier, ids in tiers.items()]
+        click.echo(json.dumps(_as_data(diagnostics, gate) | {"tier": str(fleet.tier), "tiers": added}, indent=2))
     else:
-        click.echo(
-            "\n".join([*_format_diagnostics(diagnostics), *_format_coverage(gate, verbose), _summary(gate, failed)])
-        )
+        click.echo("\n".join([*_format_diagnostics(diagnostics), *_format_tiers(tiers, fleet.tier)]))
+        click.echo("\n".join([*_format_coverage(gate, verbose), _summary(gate, failed)]))
     return ProvisionError.exit_code if failed else gate.exit_code
 
 
@@ -91,9 +93,8 @@ def connect_existing(environment: Environment) -> Fleet:
     )
 
 
-def _examine(mesh: Mesh, file: str) -> tuple[dict[str, list[Diagnostic]], dict[str, str]]:
-    """Return the diagnostics by region, and the command that grants each requirement's missing permission."""
-    denied: dict[str, str] = {}
+def _examine(mesh: Mesh, file: str) -> dict[str, list[Diagnostic]]:
+    """Return the diagnostics by region."""
     diagnostics = {
         each.region: [
             Diagnostic("ok", f"API server {each.server} ({each.version})" + (f" as {each.user}" if each.user else ""))
@@ -108,25 +109,24 @@ def _examine(mesh: Mesh, file: str) -> tuple[dict[str, list[Diagnostic]], dict[s
         preflight.require_permissions(mesh, cluster, file)
         found.append(Diagnostic("ok", "required RBAC permissions"))
         for role in preflight.denied_optional_roles(mesh, cluster):
-            if role.enables:
-                denied[role.enables] = f"apply `meshproof rbac {file} {role.option}".rstrip() + "`"
-            else:
-                command = preflight.grant_command(mesh, cluster.region, file)
-                text = f"may not {format_list(role.rules, 1)}, needed {role.rules[0].purpose}; run {command}"
-                found.append(Diagnostic("warning", text))
+            command = preflight.grant_command(mesh, cluster.region, file)
+            text = f"may not {format_list(role.rules, 1)}, needed {role.rules[0].purpose}; run {command}"
+            found.append(Diagnostic("warning", text))
         preflight.check_namespaces(mesh, cluster)
         found += dict.fromkeys(check_admission(mesh.fleet, cluster))
 
     for region, error in mesh.each_region(examine):
         if isinstance(error, ProbeError):
             diagnostics[region].append(Diagnostic("error", redact(str(error)).removeprefix(f"{region}: ")))
-    return diagnostics, denied
+    return diagnostics
 
 
 def _check_file(environment: Environment, gate: Gate) -> Iterator[Diagnostic]:
     for extra in extras_for(environment):
         if not has_extra(extra):
             yield Diagnostic("warning", str(missing_extra(extra)))
+    if gate.unneeded_exclusions:
+        yield Diagnostic("warning", EXCLUSIONS_LINE.format(format_list(gate.unneeded_exclusions)))
     for waiver in gate.expired:
         yield Diagnostic("error", f"the waiver of {waiver.requirement} expired on {waiver.expiry}; renew or remove it")
 
@@ -154,6 +154,13 @@ def _format_diagnostics(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> Iter
         yield click.style(subject, bold=True)
         for each in group:
             yield click.style(f"  {each.level:<9}", fg=_COLOURS[each.level]) + each.text.replace("\n", "\n" + " " * 9)
+    yield ""
+
+
+def _format_tiers(added: Mapping[Tier, Sequence[str]], current: Tier) -> Iterator[str]:
+    yield click.style(f"Tier: {current}. Each tier adds requirements, and what the verifier can do:", bold=True)
+    for tier, ids in added.items():
+        yield f"  {'*' if tier is current else ' '} {tier!s:<12}{len(ids):>+4}  {tier.grants}"
     yield ""
 
 

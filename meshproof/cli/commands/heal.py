@@ -4,7 +4,8 @@ from pathlib import Path
 
 import click
 
-from meshproof.provision.outages.journal import journals, journals_of, run_journals_of
+from meshproof.model.suggestions import did_you_mean
+from meshproof.provision.outages.journal import journals, journals_of, known_environments, run_journals_of
 
 
 @click.command()
@@ -26,7 +27,9 @@ def heal(name: str | None, list_only: bool) -> None:
         name = load_environment(Path(name), kubeconfigs=False).name
     healed = [line for journal in journals_of(name) for line in journal.heal()]
     healed += [line for journal in run_journals_of(name) for line in journal.heal_abandoned()]
-    click.echo("\n".join(healed) or f"{name}: no outage was left behind")
+    known = known_environments()
+    unknown = f"no run of {name} is known on this machine{did_you_mean(name, known)}"
+    click.echo("\n".join(healed) or (f"{name}: no outage was left behind" if name in known else unknown))
     for outage in open_outages():  # a mistyped name must not look like success
         click.echo(f"warning: {outage}", err=True)
 

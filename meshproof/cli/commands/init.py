@@ -15,6 +15,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.config import default_kubeconfig, read_kubeconfig
 from meshproof.kube.errors import KubeconfigError, suppress_status
 from meshproof.model.fleet import ClusterHandle
+from meshproof.model.tier import DECLARABLE
 from meshproof.provision.connection import connected
 from meshproof.provision.environment.errors import EnvironmentFileError, one_of
 from meshproof.provision.environment.file import load_environment
@@ -43,20 +44,35 @@ STDOUT = Path("-")
     multiple=True,
     help="The database, if a cluster has several. Repeat it if the namespace differs by cluster.",
 )
-def init(contexts: Sequence[str], kubeconfig: Path | None, output: Path, force: bool, databases: Sequence[str]) -> int:
+@click.option("--tier", type=click.Choice(list(DECLARABLE)), default="probes", help="What a run may do.")
+@click.option(
+    "--certs-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Enable the SQL checks with ca.crt, client.USER.crt and client.USER.key in this directory.",
+)
+def init(
+    contexts: Sequence[str],
+    kubeconfig: Path | None,
+    output: Path,
+    force: bool,
+    databases: Sequence[str],
+    tier: str,
+    certs_dir: Path | None,
+) -> int:
     """Read the clusters and write a commented environment file for you to review.
 
     Nothing in the clusters is changed, and no Secret is read. The exit code is 11 if the file was written but is
     incomplete or invalid.
     """
     _check_output(output, force)
+    login = _login(certs_dir, output) if certs_dir else None
     kubeconfig = kubeconfig.expanduser().absolute() if kubeconfig else None
     handles = _handles(str(kubeconfig or default_kubeconfig()), contexts)
     _check_clusters(handles)
     with ExitStack() as stack:
         clusters = [stack.enter_context(closing(Cluster(handle))) for handle in handles]
         name = dns_label(output.stem) or "meshproof"
-        draft = draft_environment(clusters, name, kubeconfig=kubeconfig, databases=databases)
+        draft = draft_environment(clusters, name, kubeconfig=kubeconfig, databases=databases, tier=tier, login=login)
     _check_output(output, force)  # it may have been created meanwhile
     try:
         problems = [*draft.problems, *_validate(draft.text, output)]
@@ -80,6 +96,19 @@ def _check_output(output: Path, force: bool) -> None:
         raise ProvisionError(f"{output} is not a regular file", remedy="name a file with --output, or - for stdout")
     if not force:
         raise ProvisionError(f"{output} exists", remedy="name another file with --output, or replace it with --force")
+
+
+def _login(folder: Path, output: Path) -> dict[str, str]:
+    """Return `database.access` for a directory of `cockroach cert`. Of several users, root is taken."""
+    users = [key.stem.removeprefix("client.") for key in folder.glob("client.*.key")]
+    user = users[0] if len(users) == 1 else "root"
+    files = {"ca_file": "ca.crt", "certificate": f"client.{user}.crt", "key": f"client.{user}.key"}
+    if missing := [name for name in files.values() if not (folder / name).is_file()]:
+        remedy = f"run `cockroach cert create-client {user} --certs-dir {folder} --ca-key KEY`"
+        raise ProvisionError(f"{folder} has no {', '.join(missing)}", where="--certs-dir", remedy=remedy)
+    if not folder.is_absolute():  # a path in the file starts at the file's directory
+        folder = Path(os.path.relpath(folder.resolve(), output.resolve().parent))
+    return {"user": user} | {key: str(folder / name) for key, name in files.items()}
 
 
 def _handles(kubeconfig: str, contexts: Sequence[str]) -> list[ClusterHandle]:

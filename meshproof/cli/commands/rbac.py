@@ -1,16 +1,22 @@
-"""`meshproof rbac`: generate the least-privilege RBAC manifest for an environment file."""
+"""`meshproof rbac`: print or apply the verifier's ServiceAccount, roles and admission policy."""
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
 import yaml
 
-from meshproof.model.fleet import Capability, Fleet
+from meshproof.cli.administrator import administrator, kubeconfig_option
+from meshproof.kube.cluster import KubeObject
+from meshproof.model.tier import Tier
+from meshproof.probes.runtime import rbac as manifest
 from meshproof.probes.runtime.permissions import roles
-from meshproof.probes.runtime.rbac import probe_namespace, rbac_objects
+from meshproof.probes.runtime.preflight import agents_namespace
 from meshproof.provision.environment.file import load_environment
-from meshproof.provision.providers.attach import capabilities
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.provider import allow_disruption
+from meshproof.provision.providers.attach import cluster_handles, planned_fleet
 
 _NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
 
@@ -31,64 +37,81 @@ def _account(_context: click.Context, _parameter: click.Parameter, value: str | 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@click.option("--region", metavar="NAME", help="The cluster. Required if the database namespace differs by region.")
-@click.option("--disruption", is_flag=True, help="Include what `run --allow-disruption` needs.")
-@click.option(
-    "--policy-dry-run",
-    is_flag=True,
-    help="Include `update` on all network policies, which the server-side dry runs of NET-POL-022 need.",
-)
+@click.option("--apply", is_flag=True, help="Apply it to the clusters, and revoke the roles that it no longer has.")
+@click.option("--region", metavar="NAME", help="Only this cluster. Needed to print a manifest that differs by region.")
+@click.option("--disruption", is_flag=True, help="Use the tier disruption, which `run --allow-disruption` needs.")
 @click.option(
     "--cni-namespace",
-    "--calico-namespace",
     metavar="NAME",
     callback=_namespace,
     help="Where the CNI's agents run; overrides cni.namespace. Calico from manifests uses kube-system.",
 )
 @click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
+@click.option("--no-admission-policy", is_flag=True, help="Omit the policy that admits only the probe pods.")
 @click.option(
     "--serviceaccount",
     metavar="NAMESPACE:NAME",
     callback=_account,
     help="Bind the roles to this ServiceAccount too, such as that of the CronJob.",
 )
+@kubeconfig_option
 def rbac(
     file: Path,
+    apply: bool,
     region: str | None,
     disruption: bool,
-    policy_dry_run: bool,
     cni_namespace: str | None,
     no_namespace: bool,
+    no_admission_policy: bool,
     serviceaccount: tuple[str, str] | None,
+    kubeconfig_path: Path | None,
 ) -> None:
-    """Print the ServiceAccount, roles and bindings for the namespaces and features that FILE uses.
+    """Print the ServiceAccount, roles and admission policy for the tier and the features of FILE.
 
-    No cluster is contacted. Review the output, then pass it to `kubectl apply -f -`.
+    Its header says what the ServiceAccount can do. No cluster is contacted without --apply.
     """
-    fleet = _planned_fleet(file, disruption)
-    by_region = {
-        each.name: roles(fleet, each.name, cni_namespace, policy_dry_run=policy_dry_run) for each in fleet.plan.regions
-    }
-    choices = f"one of {', '.join(by_region)}"
-    if region is None and len(set(by_region.values())) > 1:
-        raise click.UsageError(f"The database namespace differs by region. Pass --region with {choices}.")
-    region = region or next(iter(by_region))
-    if region not in by_region:
-        raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
-    objects = [] if no_namespace else [probe_namespace(fleet)]
-    objects += rbac_objects(fleet, by_region[region], serviceaccount)
-    click.echo(yaml.safe_dump_all(objects, sort_keys=False, explicit_start=True, width=120), nl=False)
-
-
-def _planned_fleet(file: Path, disruption: bool) -> Fleet:
     environment = load_environment(file, kubeconfigs=False)
-    return Fleet(
-        environment.plan(),
-        environment.provider.kind,
-        clusters=(),
-        capabilities=capabilities(environment).union([Capability.DISRUPTION] if disruption else []),
-        probe_namespace=environment.probes.namespace,
-        pod_settings=environment.probes.pod_settings(),
-        outage_timer=environment.outage_timer,
-        partition_image=environment.outages.partition_image,
-    )
+    fleet = planned_fleet(environment)
+    if disruption:
+        fleet = allow_disruption(fleet, fleet.plan.name)
+    choices = f"one of {', '.join(each.region for each in fleet.clusters)}"
+    handles = [each for each in cluster_handles(environment, kubeconfig_path) if region in (None, each.region)]
+    if not handles:
+        raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
+
+    def objects(region: str, agents: str | None) -> list[KubeObject]:
+        granted = roles(fleet, region, agents)
+        return [
+            *(() if no_namespace else [manifest.probe_namespace(fleet)]),
+            *(() if no_admission_policy else manifest.admission_objects(fleet, granted, serviceaccount)),
+            *manifest.rbac_objects(fleet, granted, serviceaccount),
+        ]
+
+    warning = list(_warning(fleet.tier, restricted=not no_admission_policy))
+    if not apply:
+        first, *others = (objects(each.region, cni_namespace) for each in handles)
+        if any(each != first for each in others):
+            raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
+        click.echo("\n".join(f"# {line}" for line in warning))
+        click.echo(yaml.safe_dump_all(first, sort_keys=False, explicit_start=True, width=120), nl=False)
+        return
+    click.echo("\n".join(warning))
+    for handle in handles:
+        with administrator(handle) as cluster:
+            if not (no_admission_policy or manifest.serves_admission_policies(cluster)):
+                raise ProvisionError(
+                    "the API server has no ValidatingAdmissionPolicy",
+                    where=handle.region,
+                    expected="Kubernetes 1.30 or later",
+                    remedy="pass --no-admission-policy",
+                )
+            agents = cni_namespace or fleet.plan.cni_namespace or agents_namespace(cluster, fleet.plan.cni)
+            deleted = manifest.apply(cluster, fleet.probe_namespace, applied := objects(handle.region, agents))
+        click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
+
+
+def _warning(tier: Tier, *, restricted: bool) -> Iterator[str]:
+    yield f"WARNING: At the tier {tier}, anyone who has the verifier's token can:"
+    yield from (f"  - {each.grants}" for each in Tier if each <= tier)
+    if tier >= Tier.PROBES and not restricted:
+        yield "Without the admission policy, they can create any pod where probes run, and exec into any pod there."

@@ -19,8 +19,8 @@ from meshproof.cli.draft.policy import policy_section
 from meshproof.cli.draft.survey import K3S_ARGUMENTS, Survey
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
-from meshproof.model.catalogue import load_catalogue
-from meshproof.model.fleet import Capability
+from meshproof.model.fleet import ENABLED_BY, Capability
+from meshproof.model.tier import DECLARABLE
 from meshproof.model.plan import RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
 from meshproof.provision.errors import ProvisionError
@@ -44,7 +44,7 @@ _UNDERLAY = """\
   # cloud_facts: aws                      # or azure, or a file: verifies VPC routes and security groups
   # probe_traffic: false                  # with native routing, if firewalls allow only the database and DNS"""
 _ACCESS = """\
-  # To enable the SQL checks, run `cockroach cert create-client root`, uncomment these lines and update `scope`.
+  # To enable the SQL checks, run `cockroach cert create-client root` and uncomment these lines.
   # access:
   #   user: root
   #   ca_file: certs/ca.crt
@@ -59,13 +59,13 @@ _NO_POLICY = (
     "NETWORK POLICY IS NOT VERIFIED: no policy that selects the database pods was found. See "
     '"Network policy" in the manual, then uncomment this section.'
 )
-_SCOPE = "These requirements may remain unverified. Reports list them, and a violation still fails the run."
+_SCOPE = "The gate passes without the SQL checks only while database.access is unset."
 _OPT_INS = """\
 # Each of these enables more checks. See "Verify existing clusters" in the manual.
 # ssh: {user: ubuntu, identity_file: ~/.ssh/mesh}
 # egress: {address: 198.51.100.10, port: 80}
 # outside: {command: [ssh, probe@vantage.example.net]}
-# probes: {capture: true, workload_access: send}  # a namespaced policy needs workload_access"""
+# probes: {capture: true, workload_access: send}  # tier node-access; a namespaced policy needs workload_access"""
 
 
 @dataclass(frozen=True)
@@ -77,9 +77,17 @@ class Draft:
 
 
 def draft_environment(
-    clusters: Sequence[Cluster], name: str, *, kubeconfig: Path | None = None, databases: Sequence[str] = ()
+    clusters: Sequence[Cluster],
+    name: str,
+    *,
+    kubeconfig: Path | None = None,
+    databases: Sequence[str] = (),
+    tier: str = "probes",
+    login: Mapping[str, str] | None = None,
 ) -> Draft:
     """Describe the clusters, whose `region` is their context. After a failed read, the text may not be valid.
+
+    `tier` and `login` are the values of the keys `tier` and `database.access`.
 
     Raises:
         ProvisionError: the clusters have different CNIs, or `databases` (see `read_database`) does not select one.
@@ -91,9 +99,10 @@ def draft_environment(
     _relate_ipv6(surveys)
     _compare_localities(surveys)
     top = {"name": Entry(name)} | ({"kubeconfig": Entry(str(kubeconfig))} if kubeconfig else {})
+    top["tier"] = Entry(tier, f"what a run may do: {', '.join(DECLARABLE)}; `meshproof doctor` compares them")
     if any(survey.node_values(K3S_ARGUMENTS) and survey.node_values(ETCD_ROLE) for survey in surveys):
         top["embedded_etcd"] = observed(True, "k3s nodes with the etcd role")
-    sections = list(_sections(_name_regions(surveys)))
+    sections = list(_sections(_name_regions(surveys), login or {}))
     problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
     todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
     blocks = ([_HEADER], todo, list(render(top)), *sections, [_OPT_INS])
@@ -165,7 +174,7 @@ def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
     return {survey.region["name"].value: survey for survey in surveys}
 
 
-def _sections(regions: Mapping[str, Survey]) -> Iterator[list[str]]:
+def _sections(regions: Mapping[str, Survey], login: Mapping[str, str]) -> Iterator[list[str]]:
     surveys = list(regions.values())
     yield [*render({"cni": {"kind": MISSING} | merge({each.context: each.cni for each in surveys})})]
     yield [*render({"regions": [_region(each) for each in surveys]})]
@@ -174,11 +183,13 @@ def _sections(regions: Mapping[str, Survey]) -> Iterator[list[str]]:
     if not (database := database_section(regions)):
         yield comment("No CockroachDB pods were found, so the database and its network policy are not verified.")
         return
-    yield [*render({"database": database}), _ACCESS]
+    access = {key: Entry(value) for key, value in login.items()}
+    yield [*render({"database": {**database, "access": access}}), *([] if login else [_ACCESS])]
     policy, enabled = policy_section(regions, database)
     lines = list(render({"policy": policy}))
     yield comment(_POLICY) + (lines if enabled else comment(_NO_POLICY) + [f"# {line}" for line in lines])
-    yield [*comment(_SCOPE), *render({"scope": {"exclude": list(_exclusions())}})]
+    if not login:
+        yield [*comment(_SCOPE), *render({"scope": {"exclude": Entry([ENABLED_BY[Capability.DATABASE]])}})]
 
 
 def _region(survey: Survey) -> Entries:
@@ -198,16 +209,3 @@ def _underlay(surveys: Sequence[Survey]) -> Entries:
     if cloud and not any(survey.node_values("node-role.kubernetes.io/control-plane") for survey in surveys):
         entries["open_ports"] = assumed([], "the nodes of managed clusters need no SSH access")
     return entries
-
-
-def _exclusions() -> Iterator[str | Entry]:
-    """Yield the requirements of the default scope that need access that only the user can give, under headings."""
-    catalogue = load_catalogue()
-    default = (each for each in catalogue.requirements if Capability.DISRUPTION not in each.needs)
-    groups = {
-        "Needs a SQL login. Set database.access": [each.id for each in default if Capability.DATABASE in each.needs],
-        "Needs `update` on policies. Apply `meshproof rbac --policy-dry-run`": ["NET-POL-022"],
-    }
-    for step, identifiers in groups.items():
-        yield f"{step}, then remove:"
-        yield from (Entry(identifier, catalogue.get(identifier).title) for identifier in identifiers)

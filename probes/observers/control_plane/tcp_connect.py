@@ -56,7 +56,7 @@ def probe_datastores(
     chosen = select_endpoints(nodes, endpoints, choose_sample(nodes, mesh.fleet.full_mesh_limit, mesh.run_id))
     probes: list[DatastoreProbe] = []
     gaps: list[Gap] = []
-    if Capability.NODE_PROBES in mesh.fleet.capabilities:  # otherwise host-network probes are disabled
+    if Capability.NODE_PROBES in mesh.fleet.effective_capabilities:
         covered = {pod.region for pod in hosts}
         uncovered = [region for region in endpoints if endpoints[region] and region not in covered]
         gaps += (Gap(region, "connections from its nodes", "no host-network probe pod", PARTS) for region in uncovered)

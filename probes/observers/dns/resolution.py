@@ -606,6 +606,8 @@ def _resolve_in_database_pods(
     """Look up the pod's FQDN and the join list inside each database pod."""
     if Capability.DATABASE_PODS not in mesh.fleet.capabilities:
         return (), ()
+    if Capability.SECRETS not in mesh.fleet.effective_capabilities:
+        return tuple(members), ()
     plan = mesh.fleet.plan
     names = join_list(plan, members)
 

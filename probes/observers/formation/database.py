@@ -17,6 +17,7 @@ from meshproof.kube.database import (
 )
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
+from meshproof.model.fleet import Capability
 from meshproof.model.verdict import UNOBSERVED
 from meshproof.probes.database import large_rows
 from meshproof.probes.database.factory import member_cache, open_database
@@ -51,7 +52,8 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
         return replace(facts, large_rows=tuple(check_own_throughput(mesh, probe_set, row) for row in facts.large_rows))
 
     facts = mesh.cluster(mesh.regions[0]).policy.call(attempt)
-    return probe_second_init(mesh, facts) if mesh.fleet.database and facts.engine == COCKROACHDB else facts
+    may_init = {Capability.DATABASE, Capability.SECRETS} <= mesh.fleet.effective_capabilities
+    return probe_second_init(mesh, facts) if may_init and facts.engine == COCKROACHDB else facts
 
 
 def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:

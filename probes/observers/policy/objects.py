@@ -34,6 +34,7 @@ from meshproof.model.facts import (
     PolicyObject,
     PolicyService,
 )
+from meshproof.model.fleet import Capability
 from meshproof.model.plan import Cni, DatabasePlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
 from meshproof.probes.observers.observer import Phase, merge_facts, observer
@@ -77,8 +78,9 @@ _TERMINAL_PHASES = ("Succeeded", "Failed")
 def observe_policies(mesh: Mesh, _probe_set: ProbeSet) -> Policies:
     """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
     plan, policies = mesh.fleet.plan, read_policies(mesh)
-    extras = [dry_run_policies(mesh, policies.objects)]
-    if plan.cni is Cni.CILIUM_CLUSTERMESH:
+    enabled = mesh.fleet.effective_capabilities
+    extras = [dry_run_policies(mesh, policies.objects)] if Capability.POLICY_UPDATES in enabled else []
+    if plan.cni is Cni.CILIUM_CLUSTERMESH and Capability.CNI_AGENTS in enabled:
         extras.append(read_identities(mesh, database_pods(plan, policies)))
     return merge_facts(Policies, [policies, *extras])
 

@@ -77,8 +77,8 @@ class Probes(Section):
 
     image: Word = setting("any container image with Python 3.8 or later", default="python:3.12-slim")
     namespace: DnsLabel = setting("the namespace of the probe pods", default="meshproof")
-    host_network: Flag = setting(
-        "whether probe pods may use hostNetwork, which node-level checks require", default=True
+    host_network: StrictBool | None = setting(
+        "whether to run hostNetwork probe pods; by default true from the tier node-access", default=None
     )
     capture: Flag = setting(
         "whether hostNetwork probes and policy test pods get NET_RAW, to capture and craft packets", default=False
@@ -101,6 +101,12 @@ class Probes(Section):
     request_timeout: Duration = setting(
         "limit for one API request or exec, and for how long a failed one is retried", default=DEFAULT_REQUEST_TIMEOUT
     )
+
+    @property
+    def node_access_keys(self) -> list[str]:
+        """The keys whose values need the tier node-access."""
+        keys = ("host_network", "capture", "workload_access")
+        return [key for key in keys if getattr(self, key) not in (None, False, "none")]
 
     def pod_settings(self) -> PodSettings:
         """Return the keys that apply to every pod."""

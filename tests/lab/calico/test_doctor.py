@@ -43,11 +43,10 @@ def revoked(lab, name):
 @pytest.mark.slow
 def test_prediction_agrees_with_a_run(lab, attached, meshproof, tmp_path, capsys):
     file = attached(labels={"team": "network"}, pull_secret="registry")
-    with revoked(lab, "policy-dry-run"):
-        main(["doctor", file, "--json"])
-        meshproof("run", file, "-n", "0", "--policy-sweep", "none", "--reports", str(tmp_path))
+    main(["doctor", file, "--json"])
+    meshproof("run", file, "-n", "0", "--policy-sweep", "none", "--reports", str(tmp_path))
     predicted = {row["id"]: row for row in json.loads(capsys.readouterr().out)["requirements"]}
-    assert "--policy-dry-run" in predicted["NET-POL-022"]["reason"]
+    assert "--allow-disruption" in predicted["NET-POL-022"]["reason"]
     expected, actual = {}, {}
     for row in json.loads((tmp_path / "latest/compliance.json").read_text())["requirements"]:
         if (prediction := predicted[row["id"]])["prediction"] != "conditional":

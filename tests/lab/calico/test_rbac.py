@@ -16,8 +16,8 @@ from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
     CILIUM_GROUP,
     OTHER_POLICIES,
-    agent_rules,
     cluster_rules,
+    component_rules,
     database_disruption_rules,
     database_rules,
     disruption_rules,
@@ -41,7 +41,7 @@ ROLES = {
     "policy-tester": POLICY_RULES,
     "dns-reader": dns_rules(DnsPlan()),
     "prober": probe_rules("meshproof"),
-    "agent-reader": agent_rules(CALICO, "calico-system"),
+    "cni-reader": component_rules(CALICO, "calico-system"),
     "database-reader": database_rules(REGION),
     "workload-reader": workload_rules(REGION) + workload_cluster_rules(),
     "disruptor": disruption_rules(CALICO, "calico-system")
@@ -106,4 +106,4 @@ def test_preflight_reports_missing_rule(control, verifier, name, rule):
             with pytest.raises(MissingPermissions) as caught:
                 preflight.check(verifier)
             assert str(rule) in str(caught.value)
-            assert f"--region {REGION} --disruption | kubectl --context {REGION} apply" in str(caught.value)
+            assert f"--region {REGION} --disruption --apply" in str(caught.value)

@@ -1,6 +1,7 @@
 """Dispatch, help, completion and errors of the `meshproof` command."""
 
 import io
+import json
 import os
 import subprocess
 import sys
@@ -64,7 +65,10 @@ def test_run_replaces_itself_with_pytest(environment, monkeypatch):
         (["validate", MINIMAL], 4, "kubeconfig"),
         (["validate", MINIMAL, "--no-credentials"], 0, "is valid"),
         (["rbac", MINIMAL, "--region", "mars"], 4, "us-east-1, us-east-2"),
-        (["heal", MINIMAL], 0, "minimal: no outage"),
+        (["heal", MINIMAL], 0, "no run of minimal is known"),
+        (["kubeconfig", MINIMAL, "--duration", "31d"], 4, "from 10m to 720h"),
+        (["kubeconfig", MINIMAL, "--duration", "never"], 4, "from 10m to 720h"),
+        (["kubeconfig", MINIMAL, "--output", MINIMAL], 4, "was not written by this command"),
         (["explain", "net-addr-003"], 0, "# NET-ADDR-003"),
         (["explain", "NET-ADDR"], 0, "NET-ADDR-002"),
         (["explain", "bgp"], 0, "NET-ROUTE-"),
@@ -99,3 +103,29 @@ def test_validate_reports_unknown_home_directory(tmp_path, capsys):
     (tmp_path / "prod.yaml").write_text("kubeconfig: ~.kube/config")
     assert main(["validate", str(tmp_path / "prod.yaml")]) == 4
     assert "unknown home directory" in capsys.readouterr().err
+
+
+def test_heal_does_not_take_a_typing_error_for_success(capsys, monkeypatch, tmp_path):
+    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
+    (tmp_path / "outages/prod-0123456789ab.runs").mkdir(parents=True)
+    assert (main(["heal", "prod"]), capsys.readouterr().out) == (0, "prod: no outage was left behind\n")
+    assert main(["heal", "prd"]) == 0
+    assert capsys.readouterr().out == "no run of prd is known on this machine, did you mean 'prod'?\n"
+
+
+def test_an_expired_session_is_not_blamed_on_the_kubeconfig(capsys, monkeypatch, tmp_path):
+    (plugin := tmp_path / "aws").write_text("#!/bin/sh\nexit 255\n")
+    plugin.chmod(0o700)
+    user = {"exec": {"apiVersion": "client.authentication.k8s.io/v1", "command": str(plugin)}}
+    config = {
+        "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}],
+        "users": [{"name": "u", "user": user}],
+        "contexts": [{"name": name, "context": {"cluster": "c", "user": "u"}} for name in "ab"],
+    }
+    (tmp_path / "config").write_text(json.dumps(config))
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+    assert main(["init", "--context=a", "--context=b", "--output=-"]) == 4
+    message = capsys.readouterr().err
+    assert "log in again, as with `aws sso login`" in message
+    assert "kubectl --context a version" in message
+    assert "correct that setting" not in message

@@ -5,25 +5,27 @@ from dataclasses import replace
 import pytest
 
 from meshproof.cli.coverage import predict_coverage
-from meshproof.model.fleet import ENABLED_BY, Fleet
+from meshproof.model.fleet import ENABLED_BY, Capability
+from meshproof.model.plan import GateScope
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.provider import allow_disruption
-from meshproof.provision.providers.attach import capabilities
+from meshproof.provision.providers.attach import planned_fleet
 from meshproof.reporting.gate import Gate
 from tests.paths import ROOT
 
 
 def fleet_of(sample):
     environment = load_environment(ROOT / f"examples/environments/{sample}.yaml", kubeconfigs=False)
-    return Fleet(environment.plan(), "attach", (), capabilities(environment))
+    return planned_fleet(environment)
 
 
 @pytest.mark.parametrize("sample", sorted(path.stem for path in ROOT.glob("examples/environments/*.yaml")))
 def test_every_untested_requirement_names_a_step(sample):
     fleet = fleet_of(sample)
     for each in (fleet, allow_disruption(fleet, fleet.plan.name)):
-        results = predict_coverage(each, {})
+        results = predict_coverage(each)
         assert not results.with_outcome(Outcome.NOT_COVERED)
         assert all(row.reason.startswith("needs ") for row in results.with_outcome(Outcome.NOT_TESTED))
 
@@ -40,7 +42,7 @@ def test_vendor_samples_match_their_guides_and_can_pass_the_gate(sample, domain,
     fleet = fleet_of(sample)
     plan = fleet.plan
     assert (plan.database.pod_domain(plan.regions[0].name), plan.database.rpc_port) == (domain, rpc_port)
-    gate = Gate(predict_coverage(fleet, {}), "must", plan.scope, (), None)
+    gate = Gate(predict_coverage(fleet), "must", plan.scope, (), None)
     assert [(row.requirement.id, row.reason) for row in gate.blocking] == []
 
 
@@ -48,13 +50,34 @@ def test_vendor_samples_match_their_guides_and_can_pass_the_gate(sample, domain,
 def test_includes_what_judges_skip_by_the_plan(requirement):
     for sample, outcome in (("gke", Outcome.NOT_APPLICABLE), ("aws-calico", Outcome.MET)):
         fleet = fleet_of(sample)
-        fleet = replace(fleet, capabilities=fleet.capabilities.union(ENABLED_BY))
-        assert predict_coverage(fleet, {}).row(requirement).verdict is outcome
+        fleet = replace(fleet, capabilities=fleet.capabilities.union(ENABLED_BY), tier=Tier.DISRUPTION)
+        assert predict_coverage(fleet).row(requirement).verdict is outcome
 
 
 def test_outage_steps_enable_their_requirements():
     fleet = fleet_of("operator")
-    assert predict_coverage(fleet, {}).row("DB-SURV-006").reason == "needs --allow-disruption"
+    assert predict_coverage(fleet).row("DB-SURV-006").reason == "needs --allow-disruption"
     fleet = allow_disruption(fleet, "operator")
-    assert predict_coverage(fleet, {}).row("DB-SURV-006").reason == "needs --outages all"
-    assert predict_coverage(fleet, {}, all_outages=True).row("DB-SURV-006").verdict is Outcome.MET
+    assert predict_coverage(fleet).row("DB-SURV-006").reason == "needs --outages all"
+    assert predict_coverage(fleet, all_outages=True).row("DB-SURV-006").verdict is Outcome.MET
+
+
+def test_the_missing_login_fails_the_gate_unless_it_is_excluded():
+    fleet = fleet_of("aws-calico")
+    fleet = replace(fleet, capabilities=fleet.capabilities - {Capability.DATABASE})
+    for exclude, blocks in (((), True), (("database.access",), False)):
+        fleet = replace(fleet, plan=replace(fleet.plan, scope=GateScope(exclude=exclude)))
+        gate = Gate(predict_coverage(fleet), "must", fleet.plan.scope, (), None)
+        assert gate.blocks(gate.results.row("DB-FORM-001")) is blocks
+
+
+def test_excluding_the_login_hides_nothing_once_it_is_set():
+    fleet = fleet_of("aws-calico")
+    scope = GateScope(exclude=("database.access", "NET-POD-001", "DB-SURV-001", "NET-ADDR"))
+    fleet = replace(
+        fleet, plan=replace(fleet.plan, scope=scope), capabilities=fleet.capabilities | {Capability.DATABASE}
+    )
+    gate = Gate(predict_coverage(fleet), "must", scope, (), None)
+    assert gate.in_scope(gate.results.row("DB-FORM-001"))
+    assert gate.unneeded_exclusions == ("NET-POD-001", "NET-ADDR")
+    assert replace(gate, narrowed=True).unneeded_exclusions == ()

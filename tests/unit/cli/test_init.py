@@ -210,10 +210,9 @@ def test_marks_origins_and_explains_exclusions(clusters):
     for cluster in clusters:
         database(cluster)
     draft, text = init(), " ".join(OUTPUT.read_text().split())
-    for phrase in ("node_count: 2 # observed", "10.1.0.0/16 # estimated", "DIFFERS in west: 4", "Set database.access"):
+    for phrase in ("node_count: 2 # observed", "10.1.0.0/16 # estimated", "DIFFERS in west: 4", "tier: probes"):
         assert phrase in text
-    assert "DB-FORM-001" in draft["scope"]["exclude"]
-    assert not {"SEC-TLS-003", "DB-SURV-001"} & set(draft["scope"]["exclude"])
+    assert draft["scope"] == {"exclude": ["database.access"]}
     assert "policy" not in draft
     assert "NETWORK POLICY IS NOT VERIFIED" in text
 
@@ -334,3 +333,18 @@ def test_error_writes_nothing(clusters, change, option, message, capsys):
     change(clusters[1])
     assert init(option, code=4) is None
     assert message in capsys.readouterr().err
+
+
+def test_certs_dir_enables_the_sql_checks(clusters, capsys):
+    for cluster in clusters:
+        database(cluster)
+    Path("certs").mkdir()
+    Path("certs/client.audit.key").touch()
+    assert init("--certs-dir=certs", code=4) is None
+    assert "certs has no ca.crt, client.audit.crt" in capsys.readouterr().err
+    for name in ("ca.crt", "client.audit.crt"):
+        Path("certs", name).touch()
+    draft = init("--certs-dir=certs", "--tier=secrets")
+    files = {"ca_file": "certs/ca.crt", "certificate": "certs/client.audit.crt", "key": "certs/client.audit.key"}
+    assert (draft["tier"], draft["database"]["access"]) == ("secrets", {"user": "audit", **files})
+    assert "scope" not in draft

@@ -9,24 +9,28 @@ import yaml
 from meshproof.cli.main import main
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import Cni, DnsPlan
+from meshproof.model.tier import Tier
 from meshproof.probes.runtime.permissions import dns_rules, roles
 from meshproof.probes.runtime.rbac import rbac_objects
 from meshproof.provision.environment.file import load_environment
+from meshproof.provision.errors import ProvisionError
 from tests.paths import ROOT
 from tests.topologies import vary
 
 Grant = namedtuple("Grant", "verb group resource name namespace")
 SAMPLES = ["aws-calico", "azure-cilium"]
-ALL = ("--disruption", "--policy-dry-run")
+ALL = ("--disruption",)
 
 
 @pytest.fixture
 def manifest(tmp_path, capsys):
     """The objects for the first region of a sample file, with keys added to its sections."""
 
-    def generate(sample, *options, **sections):
+    def generate(sample, *options, tier=None, **sections):
         data = yaml.safe_load((ROOT / f"examples/environments/{sample}.yaml").read_text())
         data |= {name: data.get(name, {}) | keys for name, keys in sections.items()}
+        if tier:
+            data |= {"tier": tier, "probes": sections.get("probes", {})}
         (tmp_path / "env.yaml").write_text(yaml.safe_dump(data))
         assert main(["rbac", str(tmp_path / "env.yaml"), "--region", data["regions"][0]["name"], *options]) == 0
         return list(yaml.safe_load_all(capsys.readouterr().out))
@@ -58,13 +62,13 @@ def writes(objects):
 def test_the_manifest_grants_exactly_the_rules(cni):
     plan = vary(load_environment(ROOT / "examples/environments/aws-calico.yaml", kubeconfigs=False).plan(), cni=cni)
     fleet = Fleet(plan, "attach", (), frozenset(Capability), outage_timer=True, partition_image="nft")
-    needed = roles(fleet, "us-east-1", "kube-system", policy_dry_run=True)
+    needed = roles(fleet, "us-east-1", "kube-system")
     rules = {(r.verb, r.group, r.resource, r.name, r.namespace) for role in needed for r in role.rules}
     assert grants(list(rbac_objects(fleet, needed))) == rules
 
 
 def test_a_minimal_file_gets_no_access_to_secrets_policies_or_another_cni(manifest):
-    objects = manifest("minimal", probes={"host_network": False})
+    objects = manifest("minimal")
     assert not [each for each in grants(objects) if each.resource.endswith(("secrets", "policies", "ciliumnodes"))]
     assert {each.resource for each in writes(objects)} == {"pods"}
     assert objects[0]["metadata"]["labels"] == {
@@ -122,3 +126,47 @@ def test_rejects_an_invalid_namespace(option, name, capsys):
 
 def test_rule_formatting():
     assert str(dns_rules(DnsPlan())[0]) == "get configmaps/coredns in namespace kube-system"
+
+
+@pytest.mark.parametrize("sample", SAMPLES)
+def test_each_tier_adds_only_what_it_says(manifest, sample):
+    tiers = [manifest(sample, tier=tier) for tier in ("read-only", "probes", "node-access", "secrets")]
+    execs = [{each.namespace for each in grants(objects) if each.resource == "pods/exec"} for objects in tiers]
+    assert not writes(tiers[0])
+    assert execs[:2] == [set(), {"meshproof"}]
+    assert execs[2] - execs[1] in ({"calico-system"}, {"kube-system"})
+    assert len(execs[3] - execs[2]) == 1
+    assert [any(each.resource == "secrets" for each in grants(objects)) for objects in tiers] == [False] * 3 + [True]
+    levels = [objects[0]["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] for objects in tiers]
+    assert levels == ["restricted", "restricted", "privileged", "privileged"]
+
+
+def test_the_default_tier_does_not_reach_the_database(manifest):
+    granted = grants(manifest("eks"))
+    assert {(each.resource, each.namespace) for each in granted if each.resource in ("secrets", "pods/exec")} == {
+        ("pods/exec", "meshproof")
+    }
+
+
+def test_the_header_states_the_consequences(capsys):
+    for options, is_root in (((), False), (ALL, True)):
+        assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), *options]) == 0
+        header = capsys.readouterr().out.partition("---")[0]
+        assert header.startswith("# WARNING")
+        assert ("root on every node" in header, "root key" in header) == (is_root, is_root)
+
+
+def test_the_admission_policy_comes_before_any_role(manifest):
+    kinds = [each["kind"] for each in manifest("minimal")]
+    assert kinds[1:3] == ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"]
+    assert [each["kind"] for each in manifest("minimal", "--no-admission-policy")] == [kinds[0], *kinds[3:]]
+
+
+@pytest.mark.parametrize("key", [{"host_network": True}, {"capture": True}, {"workload_access": "send"}], ids=str)
+def test_a_key_raises_the_default_tier_but_not_a_declared_one(tmp_path, key):
+    data = yaml.safe_load((ROOT / "examples/environments/minimal.yaml").read_text()) | {"probes": key}
+    (file := tmp_path / "env.yaml").write_text(yaml.safe_dump(data))
+    assert load_environment(file, kubeconfigs=False).access_tier is Tier.NODE_ACCESS
+    file.write_text(yaml.safe_dump(data | {"tier": "probes"}))
+    with pytest.raises(ProvisionError, match="is above the tier probes"):
+        load_environment(file, kubeconfigs=False)

@@ -268,7 +268,7 @@ def test_preflight_names_permission_and_remedy(mesh, cluster, calico_pods, denie
     with pytest.raises(MissingPermissions) as caught:
         preflight.check(mesh)
     assert message in str(caught.value)
-    assert "--cni-namespace kube-system | kubectl --context us-east-1 apply -f -" in str(caught.value)
+    assert "meshproof rbac FILE --region us-east-1 --apply" in str(caught.value)
 
 
 @pytest.mark.parametrize("namespace", ["kube-system", "calico-system"])

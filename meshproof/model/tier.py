@@ -1,0 +1,33 @@
+"""The tiers of access to the clusters (docs/reference/security.md)."""
+
+from enum import IntEnum
+
+
+class Tier(IntEnum):
+    """How much a run may do in the clusters. Each tier includes those before it."""
+
+    READ_ONLY = 0
+    PROBES = 1
+    NODE_ACCESS = 2
+    SECRETS = 3
+    DISRUPTION = 4
+
+    def __str__(self) -> str:
+        return self.name.lower().replace("_", "-")
+
+    @property
+    def grants(self) -> str:
+        """What the tier adds for anyone who has the verifier's token. It continues "The verifier can ..."."""
+        return _GRANTS[self]
+
+
+DECLARABLE = {str(tier): tier for tier in Tier if tier < Tier.DISRUPTION}
+"""The values of the key `tier`. Only the command line can allow disruption."""
+
+_GRANTS = {
+    Tier.READ_ONLY: "read every pod's spec, the network's configuration, and the logs in the namespaces of DNS and CNI",
+    Tier.PROBES: "run any command in unprivileged pods, with the network access of the declared policy roles",
+    Tier.NODE_ACCESS: "use the host network and exec into the CNI's agents, which amounts to root on every node",
+    Tier.SECRETS: "read the database's Secrets and exec into its pods, which gives it the database's root key",
+    Tier.DISRUPTION: "stop the database, DNS and the CNI, patch nodes, and update every network policy",
+}

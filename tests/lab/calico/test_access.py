@@ -1,0 +1,245 @@
+"""What the verifier's identity can do at each tier, as a real API server decides it."""
+
+import json
+import os
+import re
+import shutil
+import stat
+import subprocess
+import sys
+from base64 import urlsafe_b64decode
+from contextlib import ExitStack, closing
+from copy import deepcopy
+from functools import reduce
+from pathlib import Path
+
+import pytest
+import yaml
+
+from meshproof.cli.main import main
+from meshproof.gathering.dry_run import planned_pods
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.lab.cluster.rbac import verifier_roles
+from meshproof.model.fleet import ClusterHandle
+from meshproof.probes.runtime import rbac
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.provider import allow_disruption
+from meshproof.provision.providers.attach import planned_fleet
+from tests.lab.polling import eventually
+from tests.paths import ROOT
+
+EAST, NAMESPACE = "us-east-1", "access-test"
+PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"
+POLICY = f"ValidatingAdmissionPolicy 'meshproof-probe-pods-{NAMESPACE}'"
+CONTAINER = "spec.containers.0"
+CONTEXT = f"{CONTAINER}.securityContext"
+VARIANTS = {
+    "no label": ("metadata.labels", {}, "labels of a probe pod"),
+    "another image": (f"{CONTAINER}.image", "other.example/image", "not probes.image"),
+    "init container": ("spec.initContainers", [{"name": "init", "image": "other.example/image"}], "not probes.image"),
+    "hostPath": ("spec.volumes", [{"name": "v", "hostPath": {"path": "/var/empty"}}], "volumes"),
+    "Secret volume": ("spec.volumes", [{"name": "v", "secret": {"secretName": "absent"}}], "volumes"),
+    "Secret variables": (f"{CONTAINER}.envFrom", [{"secretRef": {"name": "absent"}}], "Secrets"),
+    "token": ("spec.automountServiceAccountToken", True, "volumes"),
+    "ServiceAccount": ("spec.serviceAccountName", "verifier", "ServiceAccount"),
+    "hostPID": ("spec.hostPID", True, "host's namespaces"),
+    "hostIPC": ("spec.hostIPC", True, "host's namespaces"),
+    "hostPort": (f"{CONTAINER}.ports", [{"containerPort": 80, "hostPort": 8099}], "ports"),
+    "capability": (f"{CONTEXT}.capabilities.add", ["SYS_NICE"], "capabilities"),
+    "default capabilities": (f"{CONTEXT}.capabilities", {}, "capabilities"),
+    "priority": ("spec.priorityClassName", "system-node-critical", "PriorityClass"),
+}
+"""Harmless changes to a probe pod: field, value, and a part of the policy's message."""
+
+
+@pytest.fixture(scope="module")
+def admins(lab):
+    with ExitStack() as stack:
+        handles = (ClusterHandle(region, str(lab.folder.admin_kubeconfig), region) for region in lab.state.api)
+        yield {handle.region: stack.enter_context(closing(Cluster(handle))) for handle in handles}
+
+
+@pytest.fixture(scope="module")
+def install(lab, admins, tmp_path_factory):
+    """Apply the manifest beside the lab's own. Return the environment file, which names the new kubeconfig."""
+    folder, admin = tmp_path_factory.mktemp("access"), f"--kubeconfig={lab.folder.admin_kubeconfig}"
+
+    def run(tier, *options, client=None, probes=None, **sections):
+        document = yaml.safe_load(lab.folder.environment.read_text()) | sections
+        del document["provider"]
+        document |= {"tier": tier, "kubeconfig": "verifier", "probes": {"namespace": NAMESPACE, **(probes or {})}}
+        document["policy"]["roles"]["client"] |= client or {}
+        (file := folder / "env.yaml").write_text(yaml.safe_dump(document))
+        assert main(["rbac", str(file), "--apply", admin, *options]) == 0
+        assert main(["kubeconfig", str(file), admin, f"--output={folder / 'verifier'}", "--duration=20m"]) == 0
+        return file
+
+    run("read-only")
+    yield run
+    for cluster in admins.values():
+        rbac.apply(cluster, NAMESPACE, [])
+        cluster.delete(f"/api/v1/namespaces/{NAMESPACE}")
+    assert eventually(lambda: not any(cluster.has_namespace(NAMESPACE) for cluster in admins.values()))
+
+
+@pytest.fixture
+def verifier(install):
+    """Install a tier. Return a client and the pods of a run by kind, once the API server enforces the new policy."""
+    with ExitStack() as stack:
+
+        def connect(tier, *options, probes=None, **settings):
+            image = f"registry.example/{os.urandom(4).hex()}"  # only this version of the policy admits it
+            file = install(tier, f"--region={EAST}", *options, probes={"image": image, **(probes or {})}, **settings)
+            fleet = planned_fleet(load_environment(file))
+            fleet = allow_disruption(fleet, fleet.plan.name) if options else fleet
+            cluster = stack.enter_context(closing(Cluster(fleet.cluster(EAST))))
+            pods = list(planned_pods(fleet, EAST, f"{EAST}-node-2"))
+            probe, other = pods[0][1], changed(pods[0][1], *VARIANTS["another image"][:2])
+            eventually(lambda: POLICY in submit(cluster, other) and not submit(cluster, probe))
+            return cluster, pods
+
+        yield connect
+
+
+def changed(pod, field, value):
+    pod = deepcopy(pod)
+    *parents, key = field.split(".")
+    reduce(lambda node, name: node[int(name) if name.isdigit() else name], parents, pod)[key] = value
+    return pod
+
+
+def refusal(request, *arguments, **options):
+    try:
+        request(*arguments, **options)
+    except ProbeError as error:
+        return str(error)
+    return ""
+
+
+def submit(cluster, pod):
+    metadata = {"name": "dry-run", "namespace": NAMESPACE} | pod["metadata"]
+    body = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod["spec"]}
+    return refusal(cluster.create, f"/api/v1/namespaces/{metadata['namespace']}/pods", body, dryRun="All")
+
+
+def submit_job(cluster, template):
+    template = changed(template, "spec.restartPolicy", "Never")
+    job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "dry-run"}, "spec": {"template": template}}
+    return refusal(cluster.create, f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs", job, dryRun="All")
+
+
+def test_highest_tier_admits_every_pod_and_checks_templates(verifier):
+    probes = {"capture": True, "workload_access": "listen"}
+    settings = {"outages": {"partition_image": "registry.example/nft"}, "client": {"namespace": "default"}}
+    cluster, pods = verifier("secrets", "--disruption", probes=probes, **settings)
+
+    assert {kind for kind, _ in pods} >= {"probe", "hostNetwork probe", "client", "policy test", "partition"}
+    assert {kind: reason for kind, pod in pods if (reason := submit(cluster, pod))} == {}
+    for template in (dict(pods)["outage timer"], dict(pods)["partition"]):
+        assert submit_job(cluster, template) == ""
+        assert POLICY in submit_job(cluster, changed(template, *VARIANTS["hostPath"][:2]))
+    assert POLICY in submit(cluster, changed(dict(pods)["hostNetwork probe"], f"{CONTEXT}.privileged", True))
+    assert cluster.items(f"/api/v1/namespaces/{EAST}/secrets")
+
+
+def test_policy_denies_variants_in_a_privileged_namespace(verifier, admins):
+    cluster, pods = verifier("node-access")
+
+    assert {kind: reason for kind, pod in pods if (reason := submit(cluster, pod))} == {}
+    for name, (field, value, message) in VARIANTS.items():
+        pod = changed(pods[0][1], field, value)
+        assert re.search(f"{POLICY}.*{message}", submit(cluster, pod)), name
+        assert submit(admins[EAST], pod) == "", f"{name}: the policy applies only to the verifier"
+    spec = {"ports": [{"port": 80}], "externalIPs": ["192.0.2.1"]}
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "dry-run"}, "spec": spec}
+    assert POLICY in refusal(cluster.create, f"/api/v1/namespaces/{NAMESPACE}/services", service, dryRun="All")
+
+
+def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, admins):
+    install("secrets", f"--region={EAST}")
+    cluster, pods = verifier("probes", client={"namespace": "default"})
+    client = dict(pods)["client"]
+    agent = cluster.items("/api/v1/pods", labelSelector="k8s-app=calico-node")[0]["metadata"]
+
+    assert {kind: reason for kind, pod in pods if (reason := submit(cluster, pod))} == {}
+    assert "cannot list" in refusal(cluster.items, f"/api/v1/namespaces/{EAST}/secrets")
+    assert "403" in refusal(cluster.exec, EAST, "cockroachdb-0", ["true"])
+    assert "403" in refusal(cluster.exec, agent["namespace"], agent["name"], ["true"])
+    # The namespace of the client role has other pods, and no Pod Security level.
+    assert "only in probe pods" in refusal(cluster.exec, "default", "demo-2-1", ["true"])
+    assert "as root" in submit(cluster, changed(client, "spec.securityContext", {}))
+    assert "host's" in submit(cluster, changed(changed(client, "spec.securityContext", {}), "spec.hostNetwork", True))
+    spec = pods[0][1]["spec"] | {"nodeName": "", "nodeSelector": {"nowhere": "true"}}
+    admins[EAST].create(PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "other"}, "spec": spec})
+    labels = {"metadata": {"labels": {"meshproof/owned": "true"}}}
+    assert "only probe pods" in refusal(cluster.patch, f"{PODS}/other", labels)
+    assert "only probe pods" in refusal(cluster.delete, f"{PODS}/other")
+    admins[EAST].delete(f"{PODS}/other")
+
+
+def test_kubeconfig_is_private_and_expires(install, capsys):
+    file = install("read-only", f"--region={EAST}")
+    kubeconfig = file.with_name("verifier")
+    tokens = [each["user"]["token"] for each in yaml.safe_load(kubeconfig.read_text())["users"]]
+    claims = [json.loads(urlsafe_b64decode(token.split(".")[1] + "==")) for token in tokens]
+
+    assert stat.S_IMODE(kubeconfig.stat().st_mode) == 0o600
+    assert [each["exp"] - each["iat"] for each in claims] == [20 * 60] * 3
+    assert main(["kubeconfig", str(file), f"--output={kubeconfig}"]) == 4, "the verifier cannot renew its token"
+    output = "".join(capsys.readouterr())
+    assert "needs a cluster administrator" in output
+    assert not any(token in output for token in tokens)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tier", ["read-only", "probes", "node-access"])
+def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
+    file = str(install(tier, scope={"exclude": ["database.access"]}))
+    doctor = meshproof("doctor", file, "--json")
+    run = meshproof("run", file, "-n", "0", "--policy-sweep", "none", "--reports", str(tmp_path))
+
+    assert doctor.returncode == 0, doctor.stdout + doctor.stderr
+    assert run.returncode == 0, run.stdout + run.stderr
+    predicted = {row["id"]: row["prediction"] for row in json.loads(doctor.stdout)["requirements"]}
+    for row in json.loads((tmp_path / "latest/compliance.json").read_text())["requirements"]:
+        actual = "tested" if row["verdict"] in ("met", "waived") else row["verdict"]
+        assert predicted[row["id"]] in (actual, "conditional"), row["id"]
+
+
+@pytest.mark.slow
+@pytest.mark.changes_lab
+def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
+    """They run in a copy of the repository, with a new virtual environment and the administrator's kubeconfig."""
+    script = re.search(r"^```sh\n(pip install \.\n.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)[1]
+    assert len(script.splitlines()) == 5
+    ignored = shutil.ignore_patterns(".*", "tests", "reports", "site", "__pycache__")
+    clone = shutil.copytree(ROOT, tmp_path / "clone", symlinks=True, ignore=ignored)
+    (clone / "certs").mkdir()
+    login = fleet.database
+    for name, path in {
+        "ca.crt": login.ca_file,
+        "client.root.crt": login.certificate,
+        "client.root.key": login.key,
+    }.items():
+        shutil.copy(path, clone / "certs" / name)
+    subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
+    variables = os.environ | {
+        "PATH": f"{tmp_path / 'venv/bin'}{os.pathsep}{os.environ['PATH']}",
+        "KUBECONFIG": str(lab.folder.admin_kubeconfig),
+        "MESHPROOF_HOME": str(tmp_path / "state"),
+    }
+    try:
+        run = subprocess.run(["sh", "-exc", script], cwd=clone, env=variables, capture_output=True, text=True)
+    finally:
+        for region, cluster in admins.items():  # the commands have replaced the lab's own roles
+            rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
+
+    assert run.returncode == 0, run.stdout + run.stderr
+    report = Path(clone, "reports/latest")
+    verdicts = {
+        row["id"]: row["verdict"] for row in json.loads((report / "compliance.json").read_text())["requirements"]
+    }
+    assert {verdicts[each] for each in ("NET-ROUTE-008", "DB-FORM-001", "DB-SURV-001")} == {"met"}
+    users = {each["user"] for each in json.loads((report / "fleet.json").read_text())["identities"]}
+    assert users == {"system:serviceaccount:meshproof:verifier"}
