@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from meshproof.model.verdict import not_tested as not_tested
     from meshproof.probes.observers.observer import observer as observer
     from meshproof.probes.runtime.mesh import Mesh as Mesh
+    from meshproof.probes.runtime.permissions import RbacRule as RbacRule
     from meshproof.probes.runtime.probe_pods import ProbeSet as ProbeSet
 else:
     # Imported on first use: the command line and the lab's daemons must start without pytest and pydantic.
@@ -38,6 +39,7 @@ else:
         **dict.fromkeys(("Finding", "Verdict", "conclude", "not_applicable", "not_tested"), "model.verdict"),
         "observer": "probes.observers.observer",
         "Mesh": "probes.runtime.mesh",
+        "RbacRule": "probes.runtime.permissions",
         "ProbeSet": "probes.runtime.probe_pods",
     }
 

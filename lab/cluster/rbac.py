@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import Cni, Plan
-from meshproof.probes.runtime.permissions import roles
 from meshproof.probes.runtime.rbac import probe_namespace, rbac_objects
 
 _RBAC = "rbac.authorization.k8s.io"
@@ -57,6 +56,8 @@ def mesh_roles(cni: Cni) -> list[KubeObject]:
 
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
     """Return the output of `meshproof rbac` with every capability enabled."""
+    from meshproof.probes.preflight import roles  # the stand-ins import this module, and need no observers
+
     fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
     return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region))]
 

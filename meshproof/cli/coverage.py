@@ -7,7 +7,6 @@ called with the real plan and placeholders for all other fixtures: a check that 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
@@ -18,6 +17,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
+from meshproof.probes.observers.observer import needs_of
 from meshproof.provision.provider import allow_disruption
 from meshproof.reporting.aggregation import RunResults, aggregate_results
 from meshproof.reporting.results import CheckResult
@@ -77,7 +77,7 @@ def tier_coverage(fleet: Fleet, *, all_outages: bool = False) -> dict[Tier, list
 
 
 def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool) -> Verdict | None:
-    needs = set(map(Capability, check.marks.get("needs", ())))
+    needs = {*map(Capability, check.marks.get("needs", ())), *needs_of(check.inputs)}
     if "disruptive" in check.marks:
         needs.add(Capability.DISRUPTION)
     verdict = load_catalogue().get(check.requirement).skip_verdict(fleet, needs)

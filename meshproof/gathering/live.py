@@ -173,7 +173,8 @@ class LiveSource:
 
     def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
         from meshproof.kube.errors import ProbeError
-        from meshproof.probes.runtime import deploy, preflight
+        from meshproof.probes import preflight
+        from meshproof.probes.runtime import deploy
 
         try:
             mesh, ttl = self.mesh(run, fleet), POD_TTL + self._outage_time(fleet)

@@ -88,6 +88,9 @@ class Capability(str, Enum):
     DATABASE = "database"
     """The database is serving or starting, and the environment provides login credentials."""
 
+    DATABASE_CA = "database-ca"
+    """The database's CA certificate is available: with the login, or from its Secrets."""
+
     POLICY = "policy"
     """The environment declares its intended network policy, and test pods may use the labels of its roles."""
 
@@ -106,6 +109,7 @@ ENABLED_BY = {
     Capability.DATABASE_PODS: "the database section",
     Capability.DATABASE_WORKLOAD: "the database section",
     Capability.DATABASE: "database.access",
+    Capability.DATABASE_CA: "database.access",
     Capability.POLICY: "the policy section",
     Capability.CLOUD_NETWORK: "underlay.cloud_facts",
     Capability.NODE_PROBES: "probes.host_network",
@@ -338,6 +342,7 @@ class Fleet:
             Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given
             or (Capability.BGP in given and self.plan.has_typha),
             Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,
+            Capability.DATABASE_CA: Capability.DATABASE in given or self.tier >= Tier.SECRETS,
         }
         absent = {Capability.BGP} if self.plan.bgp is BgpTopology.NONE else set()
         return (given - absent) | {capability for capability, holds in implied.items() if holds}

@@ -739,7 +739,9 @@ class GateScope(Section):
         example=["DB-SURV"],
     )
     exclude: tuple[Word, ...] = setting(
-        "requirements or areas that need not be verified, or all", default=(), example=["SEC-TLS-008"]
+        "requirements or areas that need not be verified; all; or the key database.access or probes.host_network",
+        default=(),
+        example=["SEC-TLS-008"],
     )
 
 

@@ -38,8 +38,8 @@ class ControlPlaneOutage:
             RequirementInconclusive: the Deployment does not exist.
             OutageError: scaling was rejected or timed out.
         """
+        from meshproof.probes.preflight import agents_namespace
         from meshproof.probes.runtime.permissions import CONTROL_PLANES, TIGERA_OPERATOR
-        from meshproof.probes.runtime.preflight import agents_namespace
 
         fleet = self._mesh.fleet
         cluster, name = self._mesh.cluster(region), CONTROL_PLANES[fleet.plan.cni]

@@ -26,8 +26,8 @@ class NodeDrain:
 
     def is_allowed(self, pod: ProbePod) -> bool:
         """Return whether RBAC permits draining the pod's node. Missing permissions are recorded as gaps."""
+        from meshproof.probes.preflight import denied_permissions
         from meshproof.probes.runtime.permissions import drain_rules
-        from meshproof.probes.runtime.preflight import denied_permissions
 
         missing = denied_permissions(self._mesh.cluster(pod.region), drain_rules(pod.namespace, pod.node))
         for rule in missing:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TypeVar
 
@@ -15,6 +15,7 @@ from meshproof.model.facts import (
     MeshConfiguration,
     Routing,
 )
+from meshproof.model.fleet import Capability
 from meshproof.model.plan import Cni
 from meshproof.probes.observers import native
 from meshproof.probes.observers.calico.addressing import observe_addressing as calico_addressing
@@ -31,9 +32,22 @@ from meshproof.probes.observers.cilium.federation import observe_federation as c
 from meshproof.probes.observers.cilium.forwarding import observe_forwarding as cilium_forwarding
 from meshproof.probes.observers.cilium.services import GLOBAL
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
+from meshproof.probes.observers.dns.discovery import corefile_rules
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import (
+    CALICO_GROUPS,
+    CALICO_WORKLOADS,
+    CILIUM_CONFIG,
+    CILIUM_DAEMON_SET,
+    CILIUM_DEPLOYMENTS,
+    CILIUM_GROUP,
+    OPERATOR_GROUP,
+    RbacRule,
+    RbacScope,
+    agent_exec_rules,
+)
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 F = TypeVar("F")
@@ -47,31 +61,50 @@ def _by_cni(mesh: Mesh, *observers: Callable[[Mesh, ProbeSet], F]) -> Callable[[
     return observers[(Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH, Cni.NATIVE).index(mesh.fleet.plan.cni)]
 
 
-@observer("networks", phase=Phase.IMMEDIATE)
+@observer("networks", phase=Phase.IMMEDIATE, needs=())
 def observe_networks(mesh: Mesh, _probe_set: ProbeSet) -> CloudNetworks:
     """Read the VPCs, route tables and security groups from the provider."""
     return mesh.networks()
 
 
-@observer("addressing", phase=Phase.SNAPSHOT)
+def _calico_rules(scope: RbacScope, purpose: str, *kinds: str) -> Iterator[RbacRule]:
+    groups = CALICO_GROUPS if scope.cni is Cni.CALICO_BGP else ()
+    return (RbacRule("list", group, kind, None, purpose) for group in groups for kind in kinds)
+
+
+def _addressing_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    purpose = "to read the address pools and their allocation"
+    yield from _calico_rules(scope, purpose, "blockaffinities", "ipamblocks", "ippools")
+    if scope.cni is Cni.CILIUM_CLUSTERMESH:
+        yield from (RbacRule("list", CILIUM_GROUP, kind, None, purpose) for kind in ("ciliumendpoints", "ciliumnodes"))
+        yield RbacRule("get", "", "configmaps", scope.cni_namespace, "to read Cilium's settings", CILIUM_CONFIG)
+
+
+@observer("addressing", phase=Phase.SNAPSHOT, needs=(), rbac=_addressing_rules)
 def observe_addressing(mesh: Mesh, probe_set: ProbeSet) -> Addressing:
     """Read the address pools and the blocks of each node."""
     return _by_cni(mesh, calico_addressing, cilium_addressing, native.observe_addressing)(mesh, probe_set)
 
 
-@observer("configuration")
+def _configuration_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    kinds = ("bgpconfigurations", "bgppeers", "felixconfigurations", "remoteclusterconfigurations")
+    yield from _calico_rules(scope, "to read Calico's settings and peerings", *kinds)
+    yield from corefile_rules(scope)
+
+
+@observer("configuration", needs=(), rbac=_configuration_rules)
 def observe_configuration(mesh: Mesh, probe_set: ProbeSet) -> MeshConfiguration:
     """Read each cluster's identity in the mesh, its peers and its DNS forwarding."""
     return _by_cni(mesh, calico_configuration, cilium_configuration, native.observe_configuration)(mesh, probe_set)
 
 
-@observer("routing", phase=Phase.SNAPSHOT)
+@observer("routing", phase=Phase.SNAPSHOT, needs=["cni-agents"], rbac=agent_exec_rules)
 def observe_routing(mesh: Mesh, probe_set: ProbeSet) -> Routing:
     """Read the BGP sessions and routes. Only Calico has any."""
     return calico_routing(mesh, probe_set) if mesh.fleet.plan.cni is Cni.CALICO_BGP else Routing((), ())
 
 
-@observer("forwarding", phase=Phase.SNAPSHOT)
+@observer("forwarding", phase=Phase.SNAPSHOT, needs=["cni-agents"], rbac=agent_exec_rules)
 def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     """Read each node's routes, or Cilium's maps."""
     # The Amazon VPC CNI adds a table with a default route for each ENI, which would mask the main table's.
@@ -79,13 +112,34 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     return _by_cni(mesh, calico_forwarding, cilium_forwarding, main_table)(mesh, probe_set)
 
 
-@observer("components")
+def _component_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    yield from agent_exec_rules(scope)
+    purpose = "to read the status of the CNI's components"
+    cilium = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
+    for kind, name in {Cni.CALICO_BGP: CALICO_WORKLOADS, Cni.CILIUM_CLUSTERMESH: cilium}.get(scope.cni, ()):
+        yield RbacRule("get", "apps", kind, scope.cni_namespace, purpose, name)
+    if scope.cni is Cni.CALICO_BGP:
+        yield RbacRule("list", OPERATOR_GROUP, "tigerastatuses", None, purpose)
+
+
+@observer("components", needs=["cni-agents"], rbac=_component_rules)
 def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     """Read the health and versions of the CNI's components, and each node's datapath."""
     return _by_cni(mesh, calico_components, cilium_components, native.observe_components)(mesh, probe_set)
 
 
-@observer("federation", phase=Phase.IMMEDIATE)
+def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    if not scope.has(Capability.FEDERATION):
+        return
+    purpose = "to test that a global Service reaches backends in every cluster"
+    yield from (RbacRule(verb, "", "services", scope.fleet.probe_namespace, purpose) for verb in ("create", "delete"))
+    if scope.cni is Cni.CALICO_BGP:
+        yield RbacRule("list", "discovery.k8s.io", "endpointslices", None, purpose)
+        yield RbacRule("create", "authorization.k8s.io", "subjectaccessreviews", None, "to audit remote clusters")
+        yield RbacRule("get", "", "pods/log", scope.cni_namespace, "to read remote cluster status from Typha's log")
+
+
+@observer("federation", phase=Phase.IMMEDIATE, needs=["cni-agents"], rbac=_federation_rules)
 def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
     """Read each cluster's connections to the datastores of the others. Native routing has none."""
     return _by_cni(mesh, calico_federation, cilium_federation, lambda _mesh, _pods: Federation())(mesh, probe_set)

@@ -17,6 +17,7 @@ from meshproof.probes.observers.load_balancers import balancer_addresses
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
 from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import RbacRule
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 COLLECTIONS = ("nodes", "pods", "services")
@@ -30,7 +31,10 @@ KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io
 """Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
 
 
-@observer("inventory", phase=Phase.SNAPSHOT)
+_RULES = [RbacRule("list", "", kind, None, "for the inventory") for kind in ("nodes", "pods", "services")]
+
+
+@observer("inventory", phase=Phase.SNAPSHOT, needs=(), rbac=_RULES)
 def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
     """List the objects of all regions. A failed request becomes a gap for that region and resource."""
     gaps: list[Gap] = []

@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, fields
 from enum import Enum, auto
-from functools import cache
+from functools import cache, partial
 from graphlib import CycleError, TopologicalSorter
 from importlib import import_module
 from pathlib import Path
 from pkgutil import walk_packages
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_type_hints
 
+from meshproof.model.fleet import Capability
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
 from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 if TYPE_CHECKING:
@@ -50,6 +52,8 @@ class Family:
     after: tuple[str, ...]
     cross_region: bool
     needs_database: bool
+    needs: frozenset[Capability]
+    rbac: Callable[[RbacScope], Iterable[RbacRule]]
 
 
 _declared: dict[str, Family] = {}
@@ -62,6 +66,8 @@ def observer(
     after: Iterable[str] = (),
     cross_region: bool = False,
     needs_database: bool = False,
+    needs: Iterable[str] = ("probe-pods",),
+    rbac: Iterable[RbacRule] | Callable[[RbacScope], Iterable[RbacRule]] = (),
 ) -> Callable[[ObserverT], ObserverT]:
     """Declare the function that gathers a fact family, in probes/observers/ or in a suite's observers.py.
 
@@ -74,9 +80,12 @@ def observer(
         after: further families that must be finished first, if the run gathers them at all.
         cross_region: it sends many probes between regions, so it is not attempted during a partition.
         needs_database: it waits for a database that has just been started.
+        needs: capabilities without which its checks are not tested and its rules are not granted. They set its tier:
+            none for read-only, "probe-pods" for probes, "cni-agents" for node-access, and "secrets".
+        rbac: its permissions beyond those for the probe pods, or a function that returns them for one cluster.
 
     Raises:
-        ValueError: the name is taken, or the function has no return annotation.
+        ValueError: the name is taken, a capability is unknown, or the function has no return annotation.
     """
 
     def declare(function: ObserverT) -> ObserverT:
@@ -84,10 +93,16 @@ def observer(
             raise ValueError(f"{_declared[name].observe.__module__} declares the fact family {name} too")
         if (kind := get_type_hints(function).get("return")) is None:
             raise ValueError(f"{function.__name__} needs a return annotation: the type of its facts")
-        _declared[name] = Family(function, kind, phase, tuple(after), cross_region, needs_database)
+        rules = rbac if callable(rbac) else partial(_constant, tuple(rbac))
+        capabilities = frozenset(map(Capability, needs))
+        _declared[name] = Family(function, kind, phase, tuple(after), cross_region, needs_database, capabilities, rules)
         return function
 
     return declare
+
+
+def _constant(rules: tuple[RbacRule, ...], _scope: RbacScope) -> tuple[RbacRule, ...]:
+    return rules
 
 
 def families() -> Mapping[str, Family]:
@@ -108,6 +123,12 @@ def _import_observers(_suites: tuple[Path, ...]) -> None:
         TopologicalSorter({name: _predecessors(family) for name, family in _declared.items()}).prepare()
     except CycleError as error:
         raise SuiteError(f"the observers wait for each other: {' -> '.join(error.args[1])}") from error
+
+
+def needs_of(fixtures: Iterable[str]) -> frozenset[Capability]:
+    """Return the capabilities that the fact families and the probe pods among a check's fixtures need."""
+    needs = {name: family.needs for name, family in families().items()} | {"probe_set": {Capability.PROBE_PODS}}
+    return frozenset(each for name in fixtures for each in needs.get(name, ()))
 
 
 def predecessors(name: str) -> tuple[str, ...]:

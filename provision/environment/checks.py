@@ -25,8 +25,8 @@ from meshproof.model.plan import (
     RegionPlan,
 )
 from meshproof.model.suggestions import closest_match
-from meshproof.model.values import serialize_port_range
 from meshproof.model.tier import Tier
+from meshproof.model.values import serialize_port_range
 from meshproof.provision.environment.cni_checks import check_cni
 from meshproof.provision.environment.database_checks import check_database
 from meshproof.provision.environment.errors import Location, Problem, one_of

@@ -135,7 +135,7 @@ requirements:
   NET-DNS-007:
     title: The names by which database pods join each other resolve inside database pods.
     severity: critical
-    needs: [database-pods]
+    needs: [database-pods, secrets]
     method:
       observation: >-
         Runs `getent ahostsv4 POD.SERVICE.NAMESPACE` in every database pod for every planned database pod, and reads
@@ -379,7 +379,7 @@ requirements:
   NET-DNS-019:
     title: Every database pod's FQDN lies under the planned headless Service.
     severity: normal
-    needs: [database-pods]
+    needs: [database-pods, secrets]
     method:
       observation: Runs `hostname -f` in every database pod. Pods usually advertise this name to their peers.
       met: >-

@@ -92,7 +92,7 @@ requirements:
   DB-FORM-005:
     title: A second attempt to initialise the database is rejected.
     severity: normal
-    needs: [database]
+    needs: [database, secrets]
     method:
       observation: >-
         Runs `cockroach init`, with any `--cluster-name`, against the RPC port of one live node, from a pod that mounts

@@ -333,7 +333,7 @@ requirements:
     severity: critical
     confirm: identities
     cni: [calico, cilium]
-    needs: [policy]
+    needs: [policy, cni-agents]
     method:
       observation: >-
         For Calico, reads the federation status from Typha's log and the GlobalNetworkSets with the database label. For
@@ -430,7 +430,7 @@ requirements:
   NET-POL-022:
     title: The API accepts each policy of a supported kind in a dry run, without dropping any field.
     severity: critical
-    needs: [policy]
+    needs: [policy, policy-updates]
     method:
       observation: >-
         Resubmits each policy and GlobalNetworkSet with `dryRun=All` and `fieldValidation=Strict`, using its

@@ -21,7 +21,7 @@ from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
-from meshproof.probes.runtime import preflight
+from meshproof.probes import preflight
 from meshproof.probes.runtime.identity import identify_clusters
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.provision import provider
@@ -108,10 +108,9 @@ def _examine(mesh: Mesh, file: str) -> dict[str, list[Diagnostic]]:
         found = diagnostics[cluster.region]
         preflight.require_permissions(mesh, cluster, file)
         found.append(Diagnostic("ok", "required RBAC permissions"))
-        for role in preflight.denied_optional_roles(mesh, cluster):
+        for rule in preflight.denied_optional_rules(mesh, cluster):
             command = preflight.grant_command(mesh, cluster.region, file)
-            text = f"may not {format_list(role.rules, 1)}, needed {role.rules[0].purpose}; run {command}"
-            found.append(Diagnostic("warning", text))
+            found.append(Diagnostic("warning", f"may not {rule}, needed {rule.purpose}; run {command}"))
         preflight.check_namespaces(mesh, cluster)
         found += dict.fromkeys(check_admission(mesh.fleet, cluster))
 

@@ -12,10 +12,10 @@ from meshproof.cli.administrator import administrator, kubeconfig_option
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.errors import suppress_status
+from meshproof.model.section import adapter
+from meshproof.model.values import Duration
 from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT
 from meshproof.provision.environment.file import load_environment
-from meshproof.model.values import Duration
-from meshproof.model.section import adapter
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret
 from meshproof.provision.providers.attach import cluster_handles
@@ -68,7 +68,7 @@ def kubeconfig(file: Path, output: Path, duration: timedelta, kubeconfig_path: P
         expiries.append(token["expirationTimestamp"])  # an API server may shorten the lifetime
     document = {"apiVersion": "v1", "kind": "Config", "clusters": clusters, "users": users, "contexts": contexts}
     write_secret(output, HEADER + yaml.safe_dump(document, sort_keys=False).encode())
-    named = any(each.kubeconfig for each in (environment, *environment.regions))
+    named = environment.kubeconfig or any(region.kubeconfig for region in environment.regions)
     usage = f"Name it in the kubeconfig keys of {file}" if named else f"Use it with KUBECONFIG={output}"
     click.echo(f"Wrote {output}, which expires at {min(expiries)}. {usage}.", err=True)
 

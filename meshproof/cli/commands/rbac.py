@@ -10,9 +10,8 @@ import yaml
 from meshproof.cli.administrator import administrator, kubeconfig_option
 from meshproof.kube.cluster import KubeObject
 from meshproof.model.tier import Tier
+from meshproof.probes.preflight import agents_namespace, roles
 from meshproof.probes.runtime import rbac as manifest
-from meshproof.probes.runtime.permissions import roles
-from meshproof.probes.runtime.preflight import agents_namespace
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.provider import allow_disruption

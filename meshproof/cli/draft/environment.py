@@ -20,9 +20,9 @@ from meshproof.cli.draft.survey import K3S_ARGUMENTS, Survey
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import ENABLED_BY, Capability
-from meshproof.model.tier import DECLARABLE
 from meshproof.model.plan import RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
+from meshproof.model.tier import DECLARABLE
 from meshproof.provision.errors import ProvisionError
 
 REGION_LABEL = "topology.kubernetes.io/region"

@@ -6,6 +6,7 @@ from meshproof.analysis.parsers.cilium import AgentStatus, parse_status
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, MeshConfiguration, MeshIdentity
+from meshproof.model.fleet import Capability
 from meshproof.probes.observers.cilium.api import config_map, list_agents, query_agent
 from meshproof.probes.observers.dns.resolution import observe_forwards
 from meshproof.probes.runtime.mesh import Mesh
@@ -20,7 +21,8 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     """Read the configured cluster name and id, those of a running agent if they differ, and DNS forwarding rules."""
     identities: list[MeshIdentity] = []
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(_identities):
+    may_exec = Capability.CNI_AGENTS in mesh.fleet.effective_capabilities
+    for region, result in mesh.each_region(lambda cluster: _identities(cluster, may_exec=may_exec)):
         if isinstance(result, ProbeError):
             gaps.append(Gap(region, "cluster name and id", str(result)))
         else:
@@ -29,9 +31,9 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     return MeshConfiguration(tuple(identities), dns_forwards=forwards, gaps=tuple(gaps), dns_gaps=dns_gaps)
 
 
-def _identities(cluster: Cluster) -> list[MeshIdentity]:
+def _identities(cluster: Cluster, *, may_exec: bool) -> list[MeshIdentity]:
     configured = read_identity(cluster.region, config_map(cluster, CILIUM_CONFIG))
-    status = _first_status(cluster)
+    status = _first_status(cluster) if may_exec else None
     running = configured if status is None else running_identity(configured, status)
     return [configured] if running == configured else [configured, running]
 

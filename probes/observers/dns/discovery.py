@@ -16,6 +16,7 @@ from meshproof.model.facts import DnsConfiguration
 from meshproof.model.plan import CLUSTER_DOMAIN, DnsPlan
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 
 DEFAULT_SELECTOR = {"k8s-app": "kube-dns"}
 
@@ -229,3 +230,9 @@ def _flag(container: KubeObject, name: str) -> str:
         if flag in (f"-{name}", f"--{name}"):
             return value if equals else following
     return ""
+
+
+def corefile_rules(scope: RbacScope) -> list[RbacRule]:
+    """Return the permissions to read the configuration of the DNS servers."""
+    dns, purpose = scope.fleet.plan.dns, "to read how CoreDNS forwards queries for other clusters"
+    return [RbacRule("get", "", "configmaps", dns.namespace, purpose, name, optional=True) for name in dns.config_maps]

@@ -46,6 +46,7 @@ from meshproof.model.fleet import Capability, VantageKind
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.dns.discovery import (
     ClusterDns,
+    corefile_rules,
     find_cluster_dns,
     find_node_cache,
     kube_dns_domain,
@@ -62,6 +63,7 @@ from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope, database_exec_rules
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
@@ -139,7 +141,13 @@ class DnsObjects:
     gaps: tuple[Gap, ...] = ()
 
 
-@observer("dns")
+def _rules(scope: RbacScope) -> list[RbacRule]:
+    purpose = "to detect CoreDNS configuration errors"
+    logs = RbacRule("get", "", "pods/log", scope.fleet.plan.dns.namespace, purpose, optional=True)
+    return [*corefile_rules(scope), logs, *database_exec_rules(scope)]
+
+
+@observer("dns", rbac=_rules)
 def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = mesh.fleet.plan

@@ -29,7 +29,7 @@ from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
-@observer("database", phase=Phase.IMMEDIATE, needs_database=True)
+@observer("database", phase=Phase.IMMEDIATE, needs_database=True, needs=["probe-pods", "database-ca"])
 def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
     """Collect the database's status and, for CockroachDB, the result of a second init.
 

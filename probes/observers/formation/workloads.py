@@ -5,7 +5,7 @@ Each kind is listed separately, so that a missing RBAC permission affects only t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -31,12 +31,14 @@ from meshproof.model.facts import (
     VolumeClaim,
     Workloads,
 )
+from meshproof.model.fleet import Capability
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.quantity import parse_bytes, pod_requests
 from meshproof.probes.observers.formation.capacity import CPU, MEMORY, read_node_capacities
 from meshproof.probes.observers.observer import merge_facts, observer
 from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import RBAC_GROUP, RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
@@ -48,7 +50,18 @@ DEFAULT_GRACE_S = 30.0
 """The default of `terminationGracePeriodSeconds`."""
 
 
-@observer("workloads", needs_database=True)
+def _rules(scope: RbacScope) -> Iterator[RbacRule]:
+    if not scope.has(Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD):
+        return
+    purpose = "to read the database's workloads, volumes and role bindings"
+    for group, kind in (("apps", "statefulsets"), ("", "persistentvolumeclaims"), ("policy", "poddisruptionbudgets")):
+        yield RbacRule("list", group, kind, scope.database_namespace, purpose)
+    yield RbacRule("list", RBAC_GROUP, "rolebindings", scope.database_namespace, purpose)
+    yield RbacRule("list", RBAC_GROUP, "clusterrolebindings", None, purpose)
+    yield RbacRule("list", "storage.k8s.io", "storageclasses", None, purpose)
+
+
+@observer("workloads", needs_database=True, needs=(), rbac=_rules)
 def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
     """List all kinds in all clusters concurrently. API errors become gaps."""
     plan = mesh.fleet.plan

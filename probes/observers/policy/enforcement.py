@@ -6,7 +6,7 @@ an unrestricted pod near each end.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
@@ -28,10 +28,22 @@ from meshproof.probes.observers.policy.propagation import probe_propagation
 from meshproof.probes.observers.policy.spoofing import probe_spoofing
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
 from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
-@observer("enforcement", cross_region=True)
+def _rules(scope: RbacScope) -> Iterator[RbacRule]:
+    if (namespace := scope.policy_namespace) is None:
+        return
+    yield from selector_rules(scope.fleet.probe_namespace)
+    if namespace != scope.fleet.probe_namespace:
+        yield from probe_rules(namespace) + selector_rules(namespace)
+    yield RbacRule("patch", "", "pods", namespace, "to add the database's labels to a running probe pod")
+    if scope.has(Capability.NODE_PROBES):  # the Services are garbage-collected with the test pods
+        yield RbacRule("create", "", "services", namespace, "to test whether a NodePort bypasses policy", optional=True)
+
+
+@observer("enforcement", cross_region=True, rbac=_rules)
 def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
     plan, policy = mesh.fleet.plan, mesh.fleet.plan.policy

@@ -40,6 +40,7 @@ from meshproof.probes.observers.cilium.api import cilium_objects, config_map
 from meshproof.probes.observers.observer import Phase, merge_facts, observer
 from meshproof.probes.observers.policy.admission import dry_run_policies
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
+from meshproof.probes.observers.policy.rbac import policy_rules
 from meshproof.probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from meshproof.probes.observers.policy.removal import is_temporary
 from meshproof.probes.runtime.calico_api import VERSIONS, calico_group, calico_objects, served_groups
@@ -74,7 +75,7 @@ _NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/
 _TERMINAL_PHASES = ("Succeeded", "Failed")
 
 
-@observer("policies", phase=Phase.SNAPSHOT)
+@observer("policies", phase=Phase.SNAPSHOT, needs=(), rbac=policy_rules)
 def observe_policies(mesh: Mesh, _probe_set: ProbeSet) -> Policies:
     """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
     plan, policies = mesh.fleet.plan, read_policies(mesh)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -11,6 +11,7 @@ from pathlib import Path
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
+from meshproof.model.fleet import Capability
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.tls.authentication import observe_authentication
@@ -18,10 +19,18 @@ from meshproof.probes.observers.tls.certificates import describe_certificates
 from meshproof.probes.observers.tls.handshakes import load_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets, read_ca_bundle
 from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope, database_exec_rules
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
-@observer("tls", needs_database=True)
+def _rules(scope: RbacScope) -> Iterator[RbacRule]:
+    if scope.has(Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD):
+        purpose = "to read the database's certificates, and to search its namespace for the CA key"
+        yield RbacRule("list", "", "secrets", scope.database_namespace, purpose)  # this exposes their contents
+        yield from database_exec_rules(scope)
+
+
+@observer("tls", needs_database=True, needs=["secrets"], rbac=_rules)
 def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
     """Read Secrets and mounted files and probe the database's ports, concurrently. Errors become gaps."""
     plan, access = database_of(mesh.fleet.plan), mesh.fleet.database

@@ -77,7 +77,7 @@ class Probes(Section):
 
     image: Word = setting("any container image with Python 3.8 or later", default="python:3.12-slim")
     namespace: DnsLabel = setting("the namespace of the probe pods", default="meshproof")
-    host_network: StrictBool | None = setting(
+    host_network: Flag | None = setting(
         "whether to run hostNetwork probe pods; by default true from the tier node-access", default=None
     )
     capture: Flag = setting(

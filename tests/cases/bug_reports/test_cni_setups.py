@@ -18,7 +18,7 @@ from meshproof.probes.observers.calico.forwarding import read_sets
 from meshproof.probes.observers.cilium.addressing import read_addressing
 from meshproof.probes.observers.cilium.api import config_map, list_agents
 from meshproof.probes.observers.observer import merge_facts
-from meshproof.probes.runtime.permissions import roles
+from meshproof.probes.preflight import roles
 from meshproof.provision.environment.errors import EnvironmentFileError
 from tests.cases.bug_reports.test_bug_reports import Recording, recorded
 from tests.cases.harness import judge, plan_of
@@ -225,7 +225,7 @@ def test_cilium_in_another_namespace():
     assert [agent.node for agent in list_agents(cluster)] == ["cilium"]
     assert config_map(cluster, "x") == "/api/v1/namespaces/cilium/configmaps/x"
     mesh = Setup("azure-cilium", namespace="cilium")
-    (role,) = (role for role in roles(mesh.fleet, "eastus") if role.name == "agent-reader")
+    (role,) = (role for role in roles(mesh.fleet, "eastus") if role.name == "observe-components")
     assert {rule.namespace for rule in role.rules} == {"cilium"}
     mesh.update("inventory", "services", lambda service: service.name == "clustermesh-apiserver", namespace="cilium")
     assert not mesh.failures("NET-UNDR-011", "NET-ROUTE-007")

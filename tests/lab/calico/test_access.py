@@ -227,6 +227,7 @@ def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
     variables = os.environ | {
         "PATH": f"{tmp_path / 'venv/bin'}{os.pathsep}{os.environ['PATH']}",
         "KUBECONFIG": str(lab.folder.admin_kubeconfig),
+        "PYTHONPATH": "",
         "MESHPROOF_HOME": str(tmp_path / "state"),
     }
     try:

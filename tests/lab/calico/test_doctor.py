@@ -71,6 +71,6 @@ def test_changes_nothing(attached, monkeypatch, capsys, host_network, exit_code)
 
 
 def test_names_missing_permissions(lab, capsys):
-    with revoked(lab, "policy-tester"):
+    with revoked(lab, "observe-policies"):
         assert main(["doctor", str(lab.folder.environment)]) == 4
     assert f"meshproof rbac {lab.folder.environment} --region {EAST}" in capsys.readouterr().out

@@ -7,47 +7,20 @@ from itertools import product
 import pytest
 
 from meshproof.kube.errors import ApiError
-from meshproof.model.fleet import Capability
-from meshproof.model.plan import Cni, DnsPlan
-from meshproof.probes.runtime import preflight
+from meshproof.lab.topology import aws_calico
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes import preflight
 from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.permissions import (
-    CALICO_GROUPS,
-    CILIUM_GROUP,
-    OTHER_POLICIES,
-    cluster_rules,
-    component_rules,
-    database_disruption_rules,
-    database_rules,
-    disruption_rules,
-    dns_disruption_rules,
-    dns_rules,
-    policy_rules,
-    probe_rules,
-    workload_cluster_rules,
-    workload_rules,
-)
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, OTHER_POLICIES
 
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
-CALICO = Cni.CALICO_BGP
 UNSERVED = {CALICO_GROUPS[1], CILIUM_GROUP, *(version.partition("/")[0] for version, *_ in OTHER_POLICIES)}
 """The API groups that the lab lacks, and for which a run therefore needs no permission."""
 
-POLICY_RULES = policy_rules(CALICO, "meshproof")
-ROLES = {
-    "verifier": cluster_rules(CALICO),
-    "policy-tester": POLICY_RULES,
-    "dns-reader": dns_rules(DnsPlan()),
-    "prober": probe_rules("meshproof"),
-    "cni-reader": component_rules(CALICO, "calico-system"),
-    "database-reader": database_rules(REGION),
-    "workload-reader": workload_rules(REGION) + workload_cluster_rules(),
-    "disruptor": disruption_rules(CALICO, "calico-system")
-    + dns_disruption_rules(DnsPlan())
-    + database_disruption_rules(REGION),
-}
+ROLES = preflight.roles(Fleet(aws_calico("lab").plan, "lab", (), frozenset(Capability)), REGION)
+RULES = {str(rule): rule for role in ROLES for rule in role.rules if rule.group not in UNSERVED}
 
 
 @pytest.fixture(scope="module")
@@ -83,25 +56,20 @@ def test_verifier_cannot_list_secrets(verifier):
         cluster.items("/api/v1/secrets")
 
 
-@pytest.mark.parametrize(
-    ("name", "rule"),
-    [(name, rule) for name, rules in ROLES.items() for rule in rules if rule.group not in UNSERVED],
-    ids=str,
-)
-def test_preflight_reports_missing_rule(control, verifier, name, rule):
+@pytest.mark.parametrize("rule", RULES.values(), ids=str)
+def test_preflight_reports_missing_rule(control, verifier, rule):
     kind = f"namespaces/{rule.namespace}/roles" if rule.namespace else "clusterroles"
     with ExitStack() as restore:
-        for granting in (each for each, rules in ROLES.items() if str(rule) in map(str, rules)):
+        for granting in (each.name for each in ROLES if str(rule) in map(str, each.rules)):
             path = f"{RBAC}/{kind}/meshproof-{granting}"
             role = control.get(REGION, path)
             restore.callback(control.replace, REGION, path, role)
             control.replace(REGION, path, without(role, rule))
         if rule.resource == "selfsubjectaccessreviews":  # granted to every authenticated user
             preflight.check(verifier)
-        elif name == "dns-reader":  # optional: resolution is verified without it
+        elif rule.optional:
             preflight.check(verifier)
-            [denied] = preflight.denied_optional_roles(verifier, verifier.cluster(REGION))
-            assert rule in denied.rules
+            assert rule in preflight.denied_optional_rules(verifier, verifier.cluster(REGION))
         else:
             with pytest.raises(MissingPermissions) as caught:
                 preflight.check(verifier)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.cli.coverage import predict_coverage
+from meshproof.cli.coverage import predict_coverage, tier_coverage
 from meshproof.model.fleet import ENABLED_BY, Capability
 from meshproof.model.plan import GateScope
 from meshproof.model.tier import Tier
@@ -81,3 +81,16 @@ def test_excluding_the_login_hides_nothing_once_it_is_set():
     assert gate.in_scope(gate.results.row("DB-FORM-001"))
     assert gate.unneeded_exclusions == ("NET-POD-001", "NET-ADDR")
     assert replace(gate, narrowed=True).unneeded_exclusions == ()
+
+
+def test_requirements_above_the_tier_name_it_and_pass_the_gate():
+    fleet = fleet_of("aws-calico")
+    fleet = replace(fleet, tier=Tier.READ_ONLY, capabilities=fleet.capabilities | {Capability.DATABASE})
+    gate = Gate(predict_coverage(fleet), "must", GateScope(), (), None)
+    added = tier_coverage(fleet)
+    assert (gate.blocking, gate.verified) == ((), len(added.pop(Tier.READ_ONLY)))
+    for tier, ids in added.items():
+        step = "--allow-disruption" if tier is Tier.DISRUPTION else f"the tier {tier}"
+        assert {gate.results.row(each).reason for each in ids} == {f"needs {step}"}
+    tiers = {each: tier for tier, ids in added.items() for each in ids}
+    assert [tiers[each] for each in ("NET-POD-001", "NET-ROUTE-008", "SEC-TLS-008")] == list(Tier)[1:4]

@@ -8,9 +8,10 @@ import yaml
 
 from meshproof.cli.main import main
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Cni, DnsPlan
+from meshproof.model.plan import Cni
 from meshproof.model.tier import Tier
-from meshproof.probes.runtime.permissions import dns_rules, roles
+from meshproof.probes.preflight import roles
+from meshproof.probes.runtime.permissions import RbacRule
 from meshproof.probes.runtime.rbac import rbac_objects
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
@@ -125,7 +126,8 @@ def test_rejects_an_invalid_namespace(option, name, capsys):
 
 
 def test_rule_formatting():
-    assert str(dns_rules(DnsPlan())[0]) == "get configmaps/coredns in namespace kube-system"
+    rule = RbacRule("get", "", "configmaps", "kube-system", "to read it", "coredns")
+    assert str(rule) == "get configmaps/coredns in namespace kube-system"
 
 
 @pytest.mark.parametrize("sample", SAMPLES)

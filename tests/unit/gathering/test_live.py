@@ -14,7 +14,8 @@ from meshproof.gathering.live import LiveSource
 from meshproof.kube.errors import ProbeError
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
-from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes import preflight
+from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshproof.model.catalogue import CatalogueError, Level, load_catalogue
-from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Fleet
+from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, GRANTED_BY, Capability, Fleet
 from meshproof.model.verdict import Outcome, Verdict
 from tests.catalogue_files import write_catalogue
 from tests.topologies import aws_calico, vary
@@ -94,7 +94,7 @@ def test_workloads_and_certificates_are_judged_without_a_login(catalogue):
 
 
 def test_every_capability_is_either_design_or_access():
-    assert sorted([*ABSENT_BY_DESIGN, *ENABLED_BY]) == sorted(Capability)
+    assert sorted([*ABSENT_BY_DESIGN, *ENABLED_BY, *GRANTED_BY]) == sorted(Capability)
 
 
 def test_requirement_levels(catalogue):

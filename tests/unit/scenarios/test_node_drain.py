@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.probes.runtime import preflight
+from meshproof.probes import preflight
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.node_drain import NodeDrain
 

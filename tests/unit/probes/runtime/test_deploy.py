@@ -1,16 +1,17 @@
 """The lifecycle of probe pods, and the RBAC preflight check."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
-import yaml
 
 from meshproof.cli.main import main
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.model.fleet import Capability, PodSettings
 from meshproof.model.plan import Cni
-from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes import preflight
+from meshproof.probes.runtime import deploy, rbac
 from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.probe_pods import ProbePod
 from tests.topologies import vary
@@ -272,17 +273,19 @@ def test_preflight_names_permission_and_remedy(mesh, cluster, calico_pods, denie
 
 
 @pytest.mark.parametrize("namespace", ["kube-system", "calico-system"])
-def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pytestconfig, capsys):
+def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pytestconfig, monkeypatch):
     """Real-Calico case 13: installed from its manifest, Calico has no namespace calico-system."""
     cluster.collections["/api/v1/pods"][0]["metadata"]["namespace"] = namespace
     cluster.denied_in.add(("create", "pods/exec", namespace))
     with pytest.raises(MissingPermissions) as caught:
         preflight.check(mesh)
     remedy = str(caught.value).partition("remedy")[2].strip()
-    file = str(pytestconfig.rootpath / "examples/environments/minimal.yaml")
-    assert main([word.replace("FILE", file) for word in remedy.partition("|")[0].split()[1:]]) == 0
-    applied = capsys.readouterr().out
-    namespaces = {resource["metadata"].get("namespace") for resource in yaml.safe_load_all(applied)}
+    file, applied = str(pytestconfig.rootpath / "examples/environments/aws-calico.yaml"), []
+    monkeypatch.setattr("meshproof.cli.commands.rbac.administrator", lambda _handle: nullcontext(cluster))
+    monkeypatch.setattr(rbac, "serves_admission_policies", bool)
+    monkeypatch.setattr(rbac, "apply", lambda _cluster, _installation, objects: applied.extend(objects) or [])
+    assert main([word.replace("FILE", file) for word in remedy.split()[1:]]) == 0
+    namespaces = {resource["metadata"].get("namespace") for resource in applied} - {"us-east-1"}
     assert namespaces == {None, "meshproof", "kube-system", namespace}
 
 
@@ -334,4 +337,4 @@ def test_preflight_checks_configured_cni(make_mesh, cluster):
     cluster.denied.add(("list", "ciliumnodes"))
     with pytest.raises(MissingPermissions, match=r"list ciliumnodes\.cilium\.io") as caught:
         preflight.check(mesh)
-    assert "meshproof rbac FILE --region us-east-1 | kubectl" in str(caught.value)
+    assert "meshproof rbac FILE --region us-east-1 --apply" in str(caught.value)

@@ -5,9 +5,10 @@ import pytest
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import DATABASE
+from meshproof.probes import preflight
 from meshproof.probes.observers.policy import pods
 from meshproof.probes.observers.policy.removal import is_temporary, isolated
-from meshproof.probes.runtime import deploy, preflight
+from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 LABELS = {"app": "cockroachdb"}

@@ -8,9 +8,10 @@ import pytest
 from meshproof.kube.errors import ProbeError
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.probes import preflight
 from meshproof.probes.observers.policy.endpoints import _in_cluster
-from meshproof.probes.runtime import deploy, preflight
-from meshproof.probes.runtime.permissions import roles
+from meshproof.probes.preflight import roles
+from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.topologies import aws_calico
 

@@ -1,9 +1,8 @@
-"""Verify API access and RBAC permissions in every cluster before a run creates anything."""
+"""Collect the roles that a run needs, and verify them in every cluster before it creates anything."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
@@ -13,6 +12,7 @@ from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
+from meshproof.probes.observers.observer import families
 from meshproof.probes.runtime.calico_api import calico_group, calico_namespace, served_groups
 from meshproof.probes.runtime.cilium_api import cilium_namespace
 from meshproof.probes.runtime.deploy import namespaces
@@ -20,20 +20,42 @@ from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.namespace import is_owned, read_namespace
 from meshproof.probes.runtime.permissions import (
+    BASE_RULES,
     CALICO_GROUPS,
     CILIUM_GROUP,
     CILIUM_NAMESPACE,
     CNI_GROUPS,
     OTHER_POLICIES,
+    VERIFIER_ACCOUNT,
     FeatureRole,
     RbacRule,
-    cluster_rules,
-    roles,
+    RbacScope,
+    planned_cni_namespace,
+    run_roles,
 )
 from meshproof.probes.runtime.selectors import pod_selectors
 from meshproof.probes.runtime.workloads import client_namespace, client_role
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
+
+
+def roles(fleet: Fleet, region: str, cni_namespace: str | None = None) -> tuple[FeatureRole, ...]:
+    """Return the roles for one region's cluster: those of the run itself, and one per observer that declares rules.
+
+    This is the single source for `meshproof rbac`, the preflight check and the lab's verifier account.
+
+    Args:
+        fleet: its clusters are not contacted.
+        region: selects the database namespace.
+        cni_namespace: where the CNI's agents run; by default `planned_cni_namespace`.
+    """
+    scope = RbacScope(fleet, region, cni_namespace or planned_cni_namespace(fleet.plan))
+    of_observers = (
+        FeatureRole(f"observe-{name.replace('_', '-')}", rules)
+        for name, family in sorted(families().items())
+        if scope.has(*family.needs) and (rules := tuple(family.rbac(scope)))
+    )
+    return (*run_roles(scope), *of_observers)
 
 
 def check(mesh: Mesh) -> None:
@@ -66,15 +88,15 @@ def require_permissions(mesh: Mesh, cluster: Cluster, file: str = "FILE") -> Non
     raise MissingPermissions(f"{cluster.region}: {problem}\n  remedy    {grant_command(mesh, cluster.region, file)}")
 
 
-def denied_optional_roles(mesh: Mesh, cluster: Cluster) -> list[FeatureRole]:
-    """Return the verifier's incomplete optional roles, each with only its denied rules. Raises ProbeError."""
-    return [
-        replace(role, rules=tuple(denied))
-        for role in roles(mesh.fleet, cluster.region)
-        if not role.required
-        and role.account == FeatureRole.account
-        and (denied := denied_permissions(cluster, role.rules))
-    ]
+def denied_optional_rules(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
+    """Return the optional permissions that the verifier lacks. Raises ProbeError."""
+    return denied_permissions(cluster, _rules(roles(mesh.fleet, cluster.region), optional=True))
+
+
+def _rules(needed: Iterable[FeatureRole], *, optional: bool) -> Iterable[RbacRule]:
+    """Return the verifier's distinct permissions."""
+    rules = (rule for role in needed if role.account == VERIFIER_ACCOUNT for rule in role.rules)
+    return {str(rule): rule for rule in rules if rule.optional is optional}.values()
 
 
 def grant_command(mesh: Mesh, region: str, file: str) -> str:
@@ -129,16 +151,12 @@ def _check_client_account(fleet: Fleet, cluster: Cluster) -> None:
 
 def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
     namespace, cni = mesh.fleet.probe_namespace, mesh.fleet.plan.cni
-    base_rules = cluster_rules(cni)  # finding the CNI's namespace needs `list pods`
-    missing = denied_permissions(cluster, base_rules)
+    missing = denied_permissions(cluster, BASE_RULES)
     cni_namespace = agents_namespace(cluster, cni, list_denied=any(rule.resource == "pods" for rule in missing))
-    required = (
-        rule for role in roles(mesh.fleet, cluster.region, cni_namespace) if role.required for rule in role.rules
-    )
-    unused = _unused_groups(cluster, cni)
-    missing = [rule for rule in missing if rule.group not in unused]
+    required = _rules(roles(mesh.fleet, cluster.region, cni_namespace), optional=False)
+    unused, reviewed = _unused_groups(cluster, cni), set(map(str, BASE_RULES))
     missing += denied_permissions(
-        cluster, (each for each in required if each not in base_rules and each.group not in unused)
+        cluster, (each for each in required if str(each) not in reviewed and each.group not in unused)
     )
     creates_pods = Capability.PROBE_PODS in mesh.fleet.effective_capabilities
     if creates_pods and all(rule.resource != "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
