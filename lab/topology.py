@@ -6,12 +6,12 @@ and cockroachlabs-field/cockroachdb-multiregion-k3s-ciliumcni-azure. Further reg
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import combinations
-from typing import Any, Protocol, cast
+from typing import Any, cast
 
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
@@ -388,23 +388,6 @@ def policy_in(*namespaces: str) -> PolicyPlan:
     return replace(POLICY, all_roles=tuple(replace(role, namespaces=namespaces) for role in POLICY.roles))
 
 
-class TopologyBuilder(Protocol):
-    """Builds a profile's topology."""
-
-    def __call__(
-        self,
-        name: str,
-        *,
-        regions: int = ...,
-        nodes: int = ...,
-        pods: int = ...,
-        database: bool = ...,
-        engine: str = ...,
-        policy_peers: PolicyPeers = ...,
-    ) -> LabTopology:
-        """See `aws_calico`."""
-
-
 def aws_calico(
     name: str,
     *,
@@ -443,34 +426,21 @@ def aws_calico(
     )
 
 
-def azure_cilium(
-    name: str,
-    *,
-    regions: int = 3,
-    nodes: int = 2,
-    pods: int = 1,
-    database: bool = False,
-    engine: str = POSTGRESQL,
-    policy_peers: PolicyPeers = PolicyPeers.FEDERATION,
-) -> LabTopology:
+def azure_cilium(name: str, **options: Any) -> LabTopology:
     """Return an `azure-cilium` topology; see `aws_calico` for the arguments.
 
     Raises:
         ValueError: a number is out of range, or a Calico-only option is set.
     """
-    _check_size(regions, nodes, pods)
-    if policy_peers is not PolicyPeers.FEDERATION:
-        raise ValueError(f"profile {AZURE_CILIUM} does not support Calico network sets")
-    return LabTopology(
-        profile=AZURE_CILIUM,
-        cloud=AZURE,
-        cni=Cni.CILIUM_CLUSTERMESH,
-        name=name,
-        regions=tuple(_azure_region(index, nodes) for index in range(regions)),
-        pods_per_node=pods,
-        database=database,
-        engine=engine,
-    )
+    base = _without_calico(AZURE_CILIUM, aws_calico(name, **options))
+    regions = tuple(_azure_region(region.index, len(region.nodes)) for region in base.regions)
+    return replace(base, cloud=AZURE, cni=Cni.CILIUM_CLUSTERMESH, regions=regions)
+
+
+def _without_calico(profile: str, base: LabTopology) -> LabTopology:
+    if base.policy_peers is not PolicyPeers.FEDERATION:
+        raise ValueError(f"profile {profile} does not support Calico network sets")
+    return replace(base, profile=profile)
 
 
 def kubeadm(name: str, **options: Any) -> LabTopology:
@@ -479,10 +449,8 @@ def kubeadm(name: str, **options: Any) -> LabTopology:
     Raises:
         ValueError: a number is out of range, or a Calico-only option is set.
     """
-    aws = aws_calico(name, **options)
-    if aws.policy_peers is not PolicyPeers.FEDERATION:
-        raise ValueError(f"profile {KUBEADM} does not support Calico network sets")
-    return replace(aws, profile=KUBEADM, cni=Cni.NATIVE, regions=tuple(map(_native_region, aws.regions)))
+    base = _without_calico(KUBEADM, aws_calico(name, **options))
+    return replace(base, cni=Cni.NATIVE, regions=tuple(map(_native_region, base.regions)))
 
 
 def kubeadm_operator(name: str, **options: Any) -> LabTopology:
@@ -503,7 +471,7 @@ def with_real_cni(topology: LabTopology) -> LabTopology:
     return replace(topology, real_cni=True, policy_peers=peers)
 
 
-TOPOLOGIES: Mapping[str, TopologyBuilder] = {
+TOPOLOGIES: Mapping[str, Callable[..., LabTopology]] = {
     AWS_CALICO: aws_calico,
     AZURE_CILIUM: azure_cilium,
     KUBEADM: kubeadm,
@@ -565,7 +533,7 @@ def _aws_region(index: int, node_count: int) -> LabRegion:
         route_reflectors=RouteReflectors(f"{REFLECTOR_LABEL}=true"),
     )
     blocks = _blocks(plan)
-    return LabRegion(index, plan, tuple(_aws_node(index, plan, number, blocks) for number in _node_numbers(node_count)))
+    return LabRegion(index, plan, tuple(_aws_node(index, plan, number, blocks) for number in range(1, node_count + 1)))
 
 
 def _aws_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
@@ -621,7 +589,7 @@ def _azure_region(index: int, node_count: int) -> LabRegion:
     )
     blocks = _blocks(plan)
     return LabRegion(
-        index, plan, tuple(_azure_node(index, plan, number, blocks) for number in _node_numbers(node_count))
+        index, plan, tuple(_azure_node(index, plan, number, blocks) for number in range(1, node_count + 1))
     )
 
 
@@ -648,7 +616,3 @@ def _public_cidr(index: int) -> IPv4Network:
 
 def _blocks(plan: RegionPlan) -> list[IPv4Network]:
     return list(plan.pod_cidr.subnets(new_prefix=plan.block_size))
-
-
-def _node_numbers(node_count: int) -> range:
-    return range(1, node_count + 1)

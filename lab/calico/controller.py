@@ -64,7 +64,7 @@ class CalicoWatch:
         self._peers = Reflector(client, BGP_PEERS)
         self._felix = Reflector(client, FELIX_CONFIGURATIONS)
         self._secrets = Reflector(
-            client, SECRETS, namespace=BGP_SECRET_NAMESPACE, field_selector=f"metadata.name={BGP_SECRET}"
+            client, SECRETS, namespace=BGP_SECRET_NAMESPACE, fieldSelector=f"metadata.name={BGP_SECRET}"
         )
         self.ipam = Ipam(client, nodes=self.nodes, pools=self.pools, affinities=self.affinities, blocks=self.blocks)
         self._config_sources = (

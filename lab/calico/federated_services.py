@@ -30,7 +30,8 @@ from meshproof.lab.kube.client import (
     ApiError,
     KubeObject,
     Reflector,
-    synced,
+    reconcile,
+    run_all,
 )
 from meshproof.lab.kube.objects import is_ready
 from meshproof.lab.topology import LabNode
@@ -40,8 +41,6 @@ log = logging.getLogger(__name__)
 SELECTOR = "federation.tigera.io/serviceSelector"
 SERVICE_LABEL, MANAGER_LABEL = "kubernetes.io/service-name", "endpointslice.kubernetes.io/managed-by"
 MANAGER = "federation-controller.tigera.io"
-DEBOUNCE_S = 0.02
-RETRY_S = 1.0
 
 _Connection: TypeAlias = tuple[RemoteAccess, str]
 """A remote cluster's credentials, and the network namespace to connect from."""
@@ -62,12 +61,6 @@ class ServiceWatch:
             reflector.add_handler(lambda _change: changed.set())
         return watch
 
-    async def run(self) -> None:
-        """Run until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.services.run())
-            tasks.create_task(self.slices.run())
-
     @property
     def has_synced(self) -> bool:
         """Whether both initial lists are complete."""
@@ -82,29 +75,22 @@ class FederatedServices:
         self._netns = {node.name: node.netns for node in nodes}
         self._changed = asyncio.Event()
         self._local = ServiceWatch.from_client(client, self._changed)
-        self._pods = Reflector(client, PODS, namespace=NAMESPACE, label_selector=f"k8s-app={KUBE_CONTROLLERS}")
+        self._pods = Reflector(client, PODS, namespace=NAMESPACE, labelSelector=f"k8s-app={KUBE_CONTROLLERS}")
         self._remotes = Reflector(client, REMOTE_CLUSTERS)
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE)
         self._remote_watches: dict[str, tuple[_Connection, ServiceWatch, asyncio.Task[None]]] = {}
 
     async def run(self) -> None:
         """Run until cancelled. The nodes' network namespaces must exist."""
-        reflectors = (self._pods, self._remotes, self._secrets)
-        for reflector in reflectors:
-            reflector.add_handler(lambda _change: self._changed.set())
+
+        async def update_slices() -> None:
+            if node := next((pod["spec"]["nodeName"] for pod in self._pods if is_ready(pod)), None):
+                self._update_watches(self._netns[node], tasks)
+                await self._reconcile_slices()
+
+        reflectors = (self._pods, self._remotes, self._secrets, self._local.services, self._local.slices)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._local.run())
-            for reflector in reflectors:
-                tasks.create_task(reflector.run())
-            await synced(self._local.services, self._local.slices, *reflectors)
-            while True:
-                await asyncio.sleep(DEBOUNCE_S)
-                self._changed.clear()
-                node = next((pod["spec"]["nodeName"] for pod in self._pods if is_ready(pod)), None)
-                if node is not None:
-                    self._update_watches(self._netns[node], tasks)
-                    await self._reconcile_slices()
-                await self._changed.wait()
+            await reconcile(update_slices, *reflectors, changed=self._changed)
 
     def _update_watches(self, netns: str, tasks: asyncio.TaskGroup) -> None:
         """Watch exactly the configured remote clusters, or none while no Service is federated."""
@@ -153,12 +139,12 @@ class FederatedServices:
             await request
         except ApiError as error:
             log.debug("federated services: %s", error)
-            asyncio.get_running_loop().call_later(RETRY_S, self._changed.set)
+            asyncio.get_running_loop().call_later(1, self._changed.set)
 
 
 async def _run(client: ApiClient, watch: ServiceWatch) -> None:
     async with client:
-        await watch.run()
+        await run_all(watch.services.run(), watch.slices.run())
 
 
 def _is_federated(service: KubeObject) -> bool:

@@ -53,14 +53,8 @@ class CalicoMesh:
             tasks.create_task(self._controller.run())
             for watch in self._watches.values():
                 await watch.synced()
-            for engine in self._engines.values():
-                tasks.create_task(engine.run())
-            for typha in self._typhas:
-                tasks.create_task(typha.run())
-            for services in self._services:
-                tasks.create_task(services.run())
-            for operator in self._operators:
-                tasks.create_task(operator.run())
+            for component in (*self._engines.values(), *self._typhas, *self._services, *self._operators):
+                tasks.create_task(component.run())
 
 
 create = CalicoMesh

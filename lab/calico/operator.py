@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
 from meshproof.lab.calico.control_plane import CALICO_NODE, KUBE_CONTROLLERS, NAMESPACE, TIGERA_STATUSES, TYPHA
-from meshproof.lab.kube.client import DAEMON_SETS, DEPLOYMENTS, ApiClient, ApiError, KubeObject, Reflector, synced
+from meshproof.lab.kube.client import (
+    DAEMON_SETS,
+    DEPLOYMENTS,
+    ApiClient,
+    KubeObject,
+    Reflector,
+    reconcile,
+)
 from meshproof.lab.kube.objects import timestamp
 
-log = logging.getLogger(__name__)
-
 STATUS = "calico"
-RETRY_S = 1.0
 _REQUIRED = (("DaemonSet", CALICO_NODE), ("Deployment", TYPHA), ("Deployment", KUBE_CONTROLLERS))
 
 
@@ -83,23 +85,7 @@ class TigeraOperator:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        changed = asyncio.Event()
-        reflectors = (*self._workloads, self._statuses)
-        for reflector in reflectors:
-            reflector.add_handler(lambda _change: changed.set())
-        async with asyncio.TaskGroup() as tasks:
-            for reflector in reflectors:
-                tasks.create_task(reflector.run())
-            await synced(*reflectors)
-            while True:
-                changed.clear()
-                try:
-                    await self._update_status()
-                except ApiError as error:
-                    log.debug("TigeraStatus/%s: update failed, retrying: %s", STATUS, error)
-                    await asyncio.sleep(RETRY_S)
-                    continue
-                await changed.wait()
+        await reconcile(self._update_status, *self._workloads, self._statuses)
 
     async def _update_status(self) -> None:
         status = self._statuses.get(STATUS)

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, TextIO
+from typing import Any
 
 import yaml
 
@@ -40,7 +40,7 @@ from meshproof.lab.kube.client import (
     KubeObject,
     Reflector,
     Resource,
-    synced,
+    reconcile,
 )
 from meshproof.lab.runtime.paths import host_tree
 from meshproof.lab.topology import LabNode
@@ -100,33 +100,27 @@ class Typha:
     def __init__(self, client: ApiClient, nodes: tuple[LabNode, ...]) -> None:
         self.remote_pods = RemoteEndpointCache()
         self._nodes = {node.name: node for node in nodes}
-        self._pods = Reflector(client, PODS, namespace=NAMESPACE, label_selector=f"k8s-app={TYPHA}")
+        self._pods = Reflector(client, PODS, namespace=NAMESPACE, labelSelector=f"k8s-app={TYPHA}")
         self._remotes = Reflector(client, REMOTE_CLUSTERS)
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE)
 
     async def run(self) -> None:
         """Run until cancelled. The nodes' network namespaces must exist."""
-        changed = asyncio.Event()
-        reflectors = (self._pods, self._remotes, self._secrets)
-        for reflector in reflectors:
-            reflector.add_handler(lambda _change: changed.set())
+        running: dict[tuple[str, str], _TyphaContainer] = {}
+
+        async def update_containers() -> None:
+            pods = dict(_running_containers(self._pods))
+            for key in running.keys() - pods.keys():
+                running.pop(key).stop()
+            for key in pods.keys() - running.keys():
+                pod, node = key[0], self._nodes[pods[key]]
+                log = host_tree(node.name) / TYPHA_LOGS / f"{pod}.log"
+                running[key] = _TyphaContainer(node, log, self.remote_pods, tasks)
+            for container in running.values():
+                container.update_remotes(self._remotes, self._secrets)
+
         async with asyncio.TaskGroup() as tasks:
-            for reflector in reflectors:
-                tasks.create_task(reflector.run())
-            await synced(*reflectors)
-            running: dict[tuple[str, str], _TyphaContainer] = {}
-            while True:
-                changed.clear()
-                pods = dict(_running_containers(self._pods))
-                for key in running.keys() - pods.keys():
-                    running.pop(key).stop()
-                for key in pods.keys() - running.keys():
-                    pod, node = key[0], self._nodes[pods[key]]
-                    log = host_tree(node.name) / TYPHA_LOGS / f"{pod}.log"
-                    running[key] = _TyphaContainer(node, log, self.remote_pods, tasks)
-                for container in running.values():
-                    container.update_remotes(self._remotes, self._secrets)
-                await changed.wait()
+            await reconcile(update_containers, self._pods, self._remotes, self._secrets)
 
 
 def _running_containers(pods: Reflector) -> Iterator[tuple[tuple[str, str], str]]:
@@ -145,7 +139,8 @@ class _TyphaContainer:
         self._pods = pods
         file.parent.mkdir(parents=True, exist_ok=True)
         file.unlink(missing_ok=True)
-        self._log = _TyphaLog(file.open("w"))
+        file.touch()
+        self._log = partial(_append_log, file)
         self._tasks = tasks
         # Typha is ready once it has synced the local cluster, which is already the case here.
         self._health = tasks.create_task(
@@ -161,12 +156,12 @@ class _TyphaContainer:
             try:
                 desired[name] = read_access(configuration, secrets)
             except RemoteConfigError as error:
-                self._log.warning(f"Unable to get datastore config: {error} {remote_log_name(name)}")
+                self._log(f"Unable to get datastore config: {error} {remote_log_name(name)}", "WARNING")
                 if name not in self._remotes:
                     self._pods.remove_cluster(name)
         for name, (access, task) in tuple(self._remotes.items()):
             if desired.get(name) != access:
-                self._log.info(f"Stop syncer for {remote_log_name(name)}")
+                self._log(f"Stop syncer for {remote_log_name(name)}")
                 task.cancel()
                 del self._remotes[name]
                 if name not in configured:
@@ -179,16 +174,15 @@ class _TyphaContainer:
         for _, task in self._remotes.values():
             task.cancel()
         self._health.cancel()
-        self._log.close()
 
 
 async def _sync_remote(
-    name: str, access: RemoteAccess, node: LabNode, pods: RemoteEndpointCache, log: _TyphaLog
+    name: str, access: RemoteAccess, node: LabNode, pods: RemoteEndpointCache, log: Callable[[str], None]
 ) -> None:
     """List and watch one remote cluster until cancelled, reconnecting after errors."""
     log_name, has_synced = remote_log_name(name), False
     while True:
-        log.info(f"Creating syncer for {log_name}")
+        log(f"Creating syncer for {log_name}")
         try:
             async with ApiClient(
                 access.server, ca=access.ca, token=access.token, name=TYPHA, netns=node.netns
@@ -196,14 +190,14 @@ async def _sync_remote(
                 lists = {resource: await client.list(resource) for resource in FEDERATED}
                 pods.replace(name, {resource: result.items for resource, result in lists.items()})
                 has_synced = True
-                log.info(f"Sending in-sync update for {log_name}")
+                log(f"Sending in-sync update for {log_name}")
                 async with asyncio.TaskGroup() as watches:
                     for resource, result in lists.items():
                         watches.create_task(
                             _watch(client, resource, result.resource_version, partial(pods.apply_event, name))
                         )
         except* ApiError as errors:
-            log.info(f"Sending connection failed update for {log_name} error={_first_error(errors)}")
+            log(f"Sending connection failed update for {log_name} error={errors.exceptions[0]}")
             if not has_synced:
                 pods.remove_cluster(name)
         await asyncio.sleep(RETRY_S)
@@ -222,33 +216,10 @@ async def _watch(
                 on_event(resource, change.kind, change.object)
 
 
-def _first_error(errors: BaseExceptionGroup[ApiError]) -> ApiError:
-    error: BaseException = errors
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    assert isinstance(error, ApiError)
-    return error
-
-
-class _TyphaLog:
-    """Writes lines in Typha's log format."""
-
-    def __init__(self, file: TextIO) -> None:
-        self._file = file
-
-    def info(self, text: str) -> None:
-        self._write("INFO", text)
-
-    def warning(self, text: str) -> None:
-        self._write("WARNING", text)
-
-    def close(self) -> None:
-        self._file.close()
-
-    def _write(self, level: str, text: str) -> None:
-        timestamp = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
-        self._file.write(f"{timestamp} [{level}][1] remotecluster: {text}\n")
-        self._file.flush()
+def _append_log(file: Path, text: str, level: str = "INFO") -> None:
+    """Write a line in Typha's log format."""
+    with file.open("a") as log:
+        log.write(f"{f'{datetime.now(UTC):%F %T.%f}'[:-3]} [{level}][1] remotecluster: {text}\n")
 
 
 def _find_by_name(entries: list[dict[str, Any]], name: str) -> dict[str, Any]:

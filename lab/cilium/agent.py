@@ -19,7 +19,7 @@ from ipaddress import IPv4Address
 from meshproof.lab.cilium.clustermesh_apiserver import KvstoreSyncer
 from meshproof.lab.cilium.endpoints import IdentityAllocator
 from meshproof.lab.cilium.lifecycle import CONTAINER, AgentInstance, NodeContext, NodeDatapath
-from meshproof.lab.cilium.mounts import FolderWatch, SettingsMounts
+from meshproof.lab.cilium.mounts import SettingsMounts
 from meshproof.lab.cilium.watch import NAMESPACE, CiliumWatch
 from meshproof.lab.cluster.global_services import RemoteEndpointMap
 from meshproof.lab.kube.client import Change, ChangeKind, KubeObject
@@ -63,32 +63,29 @@ class CiliumController:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        with FolderWatch() as folders:
-            async with asyncio.TaskGroup() as tasks:
-                for region in self._topology.regions:
-                    watch = self._watches[region.name]
-                    allocator = IdentityAllocator(watch)
-                    contexts = [
-                        NodeContext(
-                            node,
-                            host_tree(node.name),
-                            region.nodes[0],
-                            watch,
-                            self._datapaths[node.name],
-                            allocator,
-                            self._remote_endpoints,
-                        )
-                        for node in region.nodes
-                    ]
-                    for context in contexts:
-                        folders.add(context.settings_folder, context.files_changed.set)
-                    tasks.create_task(watch.run())
-                    tasks.create_task(SettingsMounts(watch, [context.settings_folder for context in contexts]).run())
-                    for replica in range(MAX_KVSTORE_REPLICAS):
-                        tasks.create_task(KvstoreSyncer(region.name, watch, replica).run())
-                    for context in contexts:
-                        agent = self._agents[context.node.name] = _AgentSupervisor(context)
-                        tasks.create_task(agent.run())
+        async with asyncio.TaskGroup() as tasks:
+            for region in self._topology.regions:
+                watch = self._watches[region.name]
+                allocator = IdentityAllocator(watch)
+                contexts = [
+                    NodeContext(
+                        node,
+                        host_tree(node.name),
+                        region.nodes[0],
+                        watch,
+                        self._datapaths[node.name],
+                        allocator,
+                        self._remote_endpoints,
+                    )
+                    for node in region.nodes
+                ]
+                tasks.create_task(watch.run())
+                tasks.create_task(SettingsMounts(watch, [context.settings_folder for context in contexts]).run())
+                for replica in range(MAX_KVSTORE_REPLICAS):
+                    tasks.create_task(KvstoreSyncer(region.name, watch, replica).run())
+                for context in contexts:
+                    agent = self._agents[context.node.name] = _AgentSupervisor(context)
+                    tasks.create_task(agent.run())
 
 
 class _AgentSupervisor:

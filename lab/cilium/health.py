@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import struct
-from collections.abc import Iterable, Sequence
+import subprocess
+from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address
 
@@ -19,7 +19,6 @@ PROBE_TIMEOUT_S = 3.0
 
 _RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 _REQUEST = b"GET /hello HTTP/1.1\r\nHost: health\r\nConnection: close\r\n\r\n"
-_ECHO_REQUEST, _ECHO_REPLY = 8, 0
 
 
 async def serve(namespace: str) -> None:
@@ -35,7 +34,7 @@ async def probe(namespace: str, known: Iterable[NodeEntry]) -> tuple[NodeHealth,
     """Probe nodes from a network namespace, and return the results in the order of their names."""
     nodes = sorted(known, key=lambda node: (node.cluster, node.name))
     echoes, responses = await asyncio.gather(
-        ping(namespace, [node.address for node in nodes]),
+        asyncio.gather(*(_ping(namespace, node.address) for node in nodes)),
         asyncio.gather(*(_probe_http(namespace, node.address) for node in nodes)),
     )
     return tuple(
@@ -69,55 +68,8 @@ async def _respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -
     writer.close()
 
 
-async def ping(namespace: str, addresses: Sequence[IPv4Address]) -> list[str]:
-    """Send one ICMP echo request to each address from a single raw socket, and return each error, or "" on success."""
-    loop = asyncio.get_running_loop()
-    try:
-        sock = netns.open_socket(namespace, socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMP)
-    except OSError as error:
-        return [f"cannot open an ICMP socket: {error}" for _ in addresses]
-    echo_id = os.urandom(2)
-    results: dict[int, str] = {}
-    done = asyncio.Event()
-
-    def read_replies() -> None:
-        with suppress(BlockingIOError):
-            while True:
-                packet = sock.recv(256)
-                header = packet[(packet[0] & 15) * 4 :][:8]
-                if len(header) < 8 or header[0] != _ECHO_REPLY or header[4:6] != echo_id:
-                    continue
-                index = int.from_bytes(header[6:8], "big")
-                if index < len(addresses) and index not in results:
-                    results[index] = ""
-                    if len(results) == len(addresses):
-                        done.set()
-
-    with sock:
-        loop.add_reader(sock, read_replies)
-        try:
-            for index, address in enumerate(addresses):
-                try:
-                    sock.sendto(_echo(echo_id, index), (str(address), 0))
-                except OSError as error:
-                    results[index] = f"write ip {address}: {os.strerror(error.errno or 0).lower()}"
-            if len(results) < len(addresses):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(PROBE_TIMEOUT_S):
-                        await done.wait()
-        finally:
-            loop.remove_reader(sock)
-    return [results.get(index, "Connection timed out") for index in range(len(addresses))]
-
-
-def _echo(echo_id: bytes, index: int) -> bytes:
-    rest = echo_id + struct.pack("!H", index)
-    return struct.pack("!BBH", _ECHO_REQUEST, 0, checksum(struct.pack("!BBH", _ECHO_REQUEST, 0, 0) + rest)) + rest
-
-
-def checksum(data: bytes) -> int:
-    """Return the Internet checksum (RFC 1071) of an even number of bytes."""
-    total: int = sum(struct.unpack(f"!{len(data) // 2}H", data))
-    while total >> 16:
-        total = (total & 0xFFFF) + (total >> 16)
-    return ~total & 0xFFFF
+async def _ping(namespace: str, address: IPv4Address) -> str:
+    """Return the error, or "" on success."""
+    command = ("ip", "netns", "exec", namespace, "ping", "-qnc1", f"-W{PROBE_TIMEOUT_S:.0f}", str(address))
+    ping = await asyncio.create_subprocess_exec(*command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    return "Connection timed out" if await ping.wait() else ""

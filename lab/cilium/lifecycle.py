@@ -45,6 +45,7 @@ log = logging.getLogger(__name__)
 DEBOUNCE_S = 0.02
 RETRY_MIN_S = 0.1
 RETRY_MAX_S = 2.0
+FILES_POLL_S = 0.5
 API_TIMEOUT_S = 3.0
 CONTAINER = "cilium-agent"
 
@@ -76,7 +77,6 @@ class NodeContext:
         pods_changed: set when a local pod or a Namespace changes, or a CiliumEndpoint is deleted.
         nodes_changed: set when a CiliumNode changes.
         policy_changed: set when a policy changes, or a resource that its selectors resolve against.
-        files_changed: set when a file in `settings_folder` changes.
     """
 
     node: LabNode
@@ -89,7 +89,6 @@ class NodeContext:
     pods_changed: asyncio.Event = field(default_factory=asyncio.Event)
     nodes_changed: asyncio.Event = field(default_factory=asyncio.Event)
     policy_changed: asyncio.Event = field(default_factory=asyncio.Event)
-    files_changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def settings_folder(self) -> Path:
@@ -225,9 +224,8 @@ class AgentInstance:
         As in Cilium, changed certificates apply only to later connections.
         """
         running: dict[str, asyncio.Task[None]] = {}
-        previous: dict[str, str] = {}
+        previous: dict[str, str] | None = None
         while True:
-            self._context.files_changed.clear()
             configs = dict(await asyncio.to_thread(settings.configured_clusters, self._context.settings_folder))
             configs.pop(self._cluster.name, None)
             for name in running.keys() - configs.keys():
@@ -245,12 +243,12 @@ class AgentInstance:
                     )
                     self._remotes[name] = remote
                     running[name] = tasks.create_task(remote.run())
-                elif previous[name] != content:
+                elif previous and previous[name] != content:
                     self._remotes[name].reconnect()
-            previous = dict(configs)
-            self._on_remote_change()
-            await self._context.files_changed.wait()
-            await asyncio.sleep(DEBOUNCE_S)
+            if configs != previous:
+                self._on_remote_change()
+            previous = configs
+            await asyncio.sleep(FILES_POLL_S)
 
     def _on_remote_change(self) -> None:
         self._remotes_changed.set()

@@ -7,23 +7,17 @@ return through the same node. Nodes differ only in the remote endpoints of globa
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from functools import cache
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.lab.cilium import keys
 from meshproof.lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
-from meshproof.lab.kube.client import ENDPOINT_SLICES, SERVICES, ApiClient, KubeObject, Reflector, synced
+from meshproof.lab.kube.client import ENDPOINT_SLICES, SERVICES, ApiClient, KubeObject, Reflector, reconcile
 from meshproof.lab.runtime import kernel
 from meshproof.lab.topology import LabRegion
 
-log = logging.getLogger(__name__)
-
 TABLE = "ip global-services"
-DEBOUNCE_S = 0.05
-RETRY_S = 1.0
 _MASQUERADE_MARK = "0x4000"
 _PROTOCOLS = ("TCP", "UDP")
 
@@ -41,48 +35,21 @@ class ServicePort:
 
 def service_ports(
     services: Iterable[KubeObject], slices: Iterable[KubeObject], remote_endpoints: Iterable[RemoteEndpoint] = ()
-) -> tuple[ServicePort, ...]:
-    """Return the TCP and UDP ports of all Services with a ClusterIP, with their ready local and remote endpoints."""
-    by_service: dict[tuple[str, str], list[KubeObject]] = {}
-    for endpoint_slice in slices:
-        meta = endpoint_slice["metadata"]
-        service = (meta.get("labels") or {}).get("kubernetes.io/service-name", "")
-        by_service.setdefault((meta["namespace"], service), []).append(endpoint_slice)
-    remote_by_port: dict[tuple[str, ...], list[tuple[IPv4Address, int]]] = {}
-    for entry in remote_endpoints:
-        port_key = entry.namespace, entry.service, entry.port_name, entry.protocol
-        remote_by_port.setdefault(port_key, []).append((entry.address, entry.port))
-    ports = []
+) -> Iterator[ServicePort]:
+    """Yield the TCP and UDP ports of all Services with a ClusterIP, with their ready local and remote endpoints."""
     for service in services:
-        meta, spec = service["metadata"], service["spec"]
-        if spec.get("clusterIP") in (None, "", "None"):
-            continue
+        namespace, name, spec = service["metadata"]["namespace"], service["metadata"]["name"], service["spec"]
+        local = keys.ready_backends(slices, namespace, name, "")
+        remote = [each for each in remote_endpoints if (each.namespace, each.service) == (namespace, name)]
         for port in spec.get("ports") or ():
-            protocol = port.get("protocol", "TCP")
-            if protocol in _PROTOCOLS:
-                local = _endpoints(by_service.get((meta["namespace"], meta["name"]), ()), port.get("name"), protocol)
-                remote = remote_by_port.get((meta["namespace"], meta["name"], port.get("name") or "", protocol), ())
-                ports.append(
-                    ServicePort(
-                        name=f"{meta['namespace']}/{meta['name']}",
-                        address=IPv4Address(spec["clusterIP"]),
-                        protocol=protocol.lower(),
-                        port=int(port["port"]),
-                        endpoints=tuple(sorted({*local, *remote})),
-                    )
+            key = _, protocol = port.get("name") or "", port.get("protocol", "TCP")
+            endpoints = {(each.address, each.port) for each in local if (each.name, each.protocol) == key}
+            endpoints |= {(each.address, each.port) for each in remote if (each.port_name, each.protocol) == key}
+            if protocol in _PROTOCOLS and spec.get("clusterIP") not in (None, "", "None"):
+                address = IPv4Address(spec["clusterIP"])
+                yield ServicePort(
+                    f"{namespace}/{name}", address, protocol.lower(), port["port"], tuple(sorted(endpoints))
                 )
-    return tuple(sorted(ports, key=lambda entry: (entry.name, entry.protocol, entry.port)))
-
-
-def _endpoints(slices: Iterable[KubeObject], port_name: str | None, protocol: str) -> Iterator[tuple[IPv4Address, int]]:
-    for endpoint_slice in slices:
-        for port in endpoint_slice.get("ports") or ():
-            if (port.get("name") or "") != (port_name or "") or port.get("protocol", "TCP") != protocol:
-                continue
-            for endpoint in endpoint_slice.get("endpoints") or ():
-                if (endpoint.get("conditions") or {}).get("ready", True):
-                    for address in endpoint["addresses"]:
-                        yield IPv4Address(address), int(port["port"])
 
 
 def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
@@ -177,41 +144,19 @@ class LoadBalancer:
 
     async def run(self) -> None:
         """Sync the rules until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            for task in (self._services.run(), self._slices.run(), self._sync()):
-                tasks.create_task(task)
+        self._remote_endpoints.add_listener(self._changed.set)
+        await reconcile(self._load, self._services, self._slices, changed=self._changed)
 
-    async def _sync(self) -> None:
-        changed = self._changed
-        for reflector in (self._services, self._slices):
-            reflector.add_handler(lambda _change: changed.set())
-        self._remote_endpoints.add_listener(changed.set)
-        await synced(self._services, self._slices)
-        changed.set()
-        while True:
-            await changed.wait()
-            await asyncio.sleep(DEBOUNCE_S)
-            changed.clear()
-            tables = self._tables()
-            outdated = [node for node in self._nodes if tables[node] != self._loaded.get(node)]
-            try:
-                await asyncio.gather(
-                    *(asyncio.to_thread(kernel.load_rules, node, TABLE, tables[node]) for node in outdated)
-                )
-            except kernel.KernelError as error:
-                log.warning("%s", error)
-                await asyncio.sleep(RETRY_S)
-                changed.set()
-                continue
-            self._loaded |= {node: tables[node] for node in outdated}
+    async def _load(self) -> None:
+        for node, table in self._tables().items():
+            if table != self._loaded.get(node):
+                await asyncio.to_thread(kernel.load_rules, node, TABLE, table)
+                self._loaded[node] = table
 
     def _tables(self) -> dict[str, str]:
         shared = list(filter(keys.is_global, self._services))
-        global_services = {(service["metadata"]["namespace"], service["metadata"]["name"]) for service in shared}
-
-        @cache
-        def table(remote: frozenset[RemoteEndpoint]) -> str:
-            backends = [entry for entry in remote if (entry.namespace, entry.service) in global_services]
-            return proxy_table(service_ports(shared, self._slices, backends), self._pod_cidr)
-
-        return {node: table(self._remote_endpoints.for_node(node)) for node in self._nodes}
+        remote = self._remote_endpoints.for_node
+        return {
+            node: proxy_table(sorted(service_ports(shared, self._slices, remote(node))), self._pod_cidr)
+            for node in self._nodes
+        }

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from meshproof.lab.cilium.agent import CiliumController
 from meshproof.lab.cilium.cni import CiliumPodNetwork
 from meshproof.lab.cilium.datapath import KernelDatapath
 from meshproof.lab.cilium.load_balancer import LoadBalancer
-from meshproof.lab.cilium.operator import CiliumOperator
+from meshproof.lab.cilium.operator import run_operator
 from meshproof.lab.cilium.watch import CiliumWatch
 from meshproof.lab.cluster.global_services import RemoteEndpointMap
 from meshproof.lab.cluster.mesh import Clients, PodNetwork
+from meshproof.lab.kube.client import run_all
 from meshproof.lab.runtime.identities import CILIUM, CILIUM_OPERATOR
 from meshproof.lab.topology import LabTopology
 
@@ -30,10 +29,7 @@ class CiliumMesh:
         self._balancers = [
             LoadBalancer(clients[each.name, CILIUM], each, remote_endpoints) for each in topology.regions
         ]
-        self._operators = [
-            CiliumOperator(clients[region, CILIUM_OPERATOR], watch.nodes, watch.config_maps)
-            for region, watch in self._watches.items()
-        ]
+        self._operators = [clients[region, CILIUM_OPERATOR] for region in self._watches]
 
     def network(self, region: str) -> PodNetwork:
         """Return the CNI plugin of a region."""
@@ -53,12 +49,8 @@ class CiliumMesh:
 
     async def run(self) -> None:
         """Run agents and operators until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._controller.run())
-            for operator in self._operators:
-                tasks.create_task(operator.run())
-            for balancer in self._balancers:
-                tasks.create_task(balancer.run())
+        balancers = (balancer.run() for balancer in self._balancers)
+        await run_all(self._controller.run(), *map(run_operator, self._operators), *balancers)
 
 
 create = CiliumMesh

@@ -1,4 +1,4 @@
-"""Project the Cluster Mesh Secrets into each node's /var/lib/cilium/clustermesh, and watch it with inotify.
+"""Project the Cluster Mesh Secrets into each node's /var/lib/cilium/clustermesh.
 
 A file is rewritten only when its Secret value changes, so a fault can break the configuration of a single node.
 """
@@ -7,12 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import ctypes
-import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from types import TracebackType
-from typing import Self
 
 from meshproof.lab.cilium.names import CLIENT_FILE_PREFIX, CLUSTERMESH_SECRET, REMOTE_SECRET
 from meshproof.lab.cilium.watch import NAMESPACE, CiliumWatch
@@ -22,10 +18,6 @@ _COMMON_FILES = {
     "tls.crt": f"{CLIENT_FILE_PREFIX}.crt",
     "tls.key": f"{CLIENT_FILE_PREFIX}.key",
 }
-
-_libc = ctypes.CDLL(None, use_errno=True)
-_IN_CLOSE_WRITE, _IN_MOVED_FROM, _IN_MOVED_TO, _IN_DELETE = 8, 0x40, 0x80, 0x200
-_CHANGES = _IN_CLOSE_WRITE | _IN_MOVED_FROM | _IN_MOVED_TO | _IN_DELETE
 
 
 class SettingsMounts:
@@ -71,48 +63,3 @@ class SettingsMounts:
                     temporary.touch(mode=0o600)
                     temporary.write_bytes(files[name])
                     temporary.rename(folder / name)
-
-
-class FolderWatch:
-    """Watches directories with one inotify instance. Use it as a context manager inside an event loop.
-
-    Raises:
-        OSError: the limit on inotify instances is reached.
-    """
-
-    def __init__(self) -> None:
-        self._descriptor = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-        if self._descriptor < 0:
-            raise OSError(ctypes.get_errno(), f"inotify: {os.strerror(ctypes.get_errno())}")
-        self._callbacks: dict[int, Callable[[], None]] = {}
-
-    def __enter__(self) -> Self:
-        asyncio.get_running_loop().add_reader(self._descriptor, self._read_events)
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        asyncio.get_running_loop().remove_reader(self._descriptor)
-        os.close(self._descriptor)
-
-    def add(self, folder: Path, changed: Callable[[], None]) -> None:
-        """Create the directory if needed, and call `changed` after every change in it.
-
-        Raises:
-            OSError: the limit on inotify watches is reached.
-        """
-        folder.mkdir(parents=True, exist_ok=True)
-        watch = _libc.inotify_add_watch(self._descriptor, bytes(folder), _CHANGES)
-        if watch < 0:
-            raise OSError(ctypes.get_errno(), f"inotify: {os.strerror(ctypes.get_errno())}", str(folder))
-        self._callbacks[watch] = changed
-
-    def _read_events(self) -> None:
-        data = os.read(self._descriptor, 1 << 16)
-        position, triggered = 0, set()
-        while position < len(data):
-            triggered.add(int.from_bytes(data[position : position + 4], "little", signed=True))
-            position += 16 + int.from_bytes(data[position + 12 : position + 16], "little")
-        for watch in triggered & self._callbacks.keys():
-            self._callbacks[watch]()

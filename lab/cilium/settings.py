@@ -5,11 +5,12 @@ Each file is named after its cluster. Only the few YAML keys that Cilium uses ar
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from urllib.parse import urlsplit
+
+import yaml
 
 FOLDER = PurePosixPath("/var/lib/cilium/clustermesh")
 """The same path on the node and in the agent's pod."""
@@ -54,20 +55,17 @@ def read_settings(text: str) -> EtcdSettings:
     Raises:
         SettingsError: there is no endpoint, or an endpoint is not a URL with a host and a port.
     """
-    endpoints: list[str] = []
-    scalars: dict[str, PurePosixPath] = {}
-    for line in text.splitlines():
-        if item := re.match(r"\s*-\s+(\S+)\s*$", line):
-            endpoints.append(_unquote(item[1]))
-        elif (pair := re.match(r"([a-z-]+):\s*(\S+)\s*$", line)) and pair[2] != "[]":
-            scalars[pair[1]] = PurePosixPath(_unquote(pair[2]))
+    try:
+        document = yaml.safe_load(text)
+        endpoints = tuple(map(str, document["endpoints"]))
+    except (yaml.YAMLError, LookupError, TypeError):
+        endpoints = ()
     if not endpoints:
         raise SettingsError("no endpoints are configured")
     for endpoint in endpoints:
         split_endpoint(endpoint)
-    return EtcdSettings(
-        tuple(endpoints), scalars.get("trusted-ca-file"), scalars.get("cert-file"), scalars.get("key-file")
-    )
+    files = (document.get(key) for key in ("trusted-ca-file", "cert-file", "key-file"))
+    return EtcdSettings(endpoints, *(PurePosixPath(path) if path else None for path in files))
 
 
 def split_endpoint(endpoint: str) -> tuple[str, str, int]:
@@ -90,7 +88,3 @@ def configured_clusters(folder: Path) -> Mapping[str, str]:
             if path.is_file() and b"endpoints:" in (content := path.read_bytes()):
                 configs[path.name] = content.decode(errors="replace")
     return configs
-
-
-def _unquote(text: str) -> str:
-    return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" else text

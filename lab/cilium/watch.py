@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from meshproof.lab.kube.client import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,
@@ -13,6 +11,7 @@ from meshproof.lab.kube.client import (
     SERVICES,
     ApiClient,
     Reflector,
+    run_all,
     synced,
 )
 from meshproof.lab.kube.objects import Resource
@@ -47,20 +46,7 @@ class CiliumWatch:
         self.policies = Reflector(client, CILIUM_POLICIES)
         self.cluster_policies = Reflector(client, CILIUM_CLUSTER_POLICIES)
         self.network_policies = Reflector(client, NETWORK_POLICIES)
-        self._all = (
-            self.nodes,
-            self.endpoints,
-            self.identities,
-            self.pods,
-            self.namespaces,
-            self.services,
-            self.slices,
-            self.config_maps,
-            self.secrets,
-            self.policies,
-            self.cluster_policies,
-            self.network_policies,
-        )
+        self._all = [each for each in vars(self).values() if isinstance(each, Reflector)]
 
     @property
     def policy_inputs(self) -> tuple[Reflector, ...]:
@@ -77,9 +63,7 @@ class CiliumWatch:
 
     async def run(self) -> None:
         """Watch until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            for reflector in self._all:
-                tasks.create_task(reflector.run())
+        await run_all(*(reflector.run() for reflector in self._all))
 
     async def synced(self) -> None:
         """Wait for the initial list of every resource."""

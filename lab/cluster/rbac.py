@@ -36,7 +36,7 @@ _MESH_ROLES: dict[Cni, dict[str, tuple[_Rule, ...]]] = {
             (_CILIUM, ("*",), (*_READ, *_WRITE)),
         ),
         "cilium-operator": (
-            ("", ("nodes", "configmaps"), _READ),
+            ("", ("configmaps",), _READ),
             (_CILIUM, ("ciliumnodes", "ciliumnodes/status"), (*_READ, *_WRITE)),
         ),
     },

@@ -12,7 +12,7 @@ import logging
 import random
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -24,6 +24,7 @@ import aiohttp
 from meshproof.lab.kube.objects import KubeObject as KubeObject
 from meshproof.lab.kube.objects import Resource as Resource
 from meshproof.lab.runtime import netns as namespaces
+from meshproof.lab.runtime.kernel import KernelError
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +42,7 @@ _KEEPALIVE = {
 }
 """A lost peer is noticed within about 5 s; seconds and counts, but the last is in milliseconds."""
 
+DEBOUNCE_S = 0.02
 RETRY_FIRST_S = 0.02
 RETRY_MOST_S = 2.0
 
@@ -231,16 +233,8 @@ class ApiClient:
         """Reads one object. Raises NotFound when there is none."""
         return await self.request("GET", resource.path(namespace, name))
 
-    async def list(
-        self,
-        resource: Resource,
-        namespace: str | None = None,
-        *,
-        label_selector: str | None = None,
-        field_selector: str | None = None,
-    ) -> ObjectList:
-        """Reads all objects of a kind, in one namespace or in all."""
-        query = _selectors(label_selector, field_selector)
+    async def list(self, resource: Resource, namespace: str | None = None, **query: str) -> ObjectList:
+        """Reads all objects of a kind, in one namespace or in all. `query` has the API's selector parameters."""
         answer = await self.request("GET", resource.path(namespace), query=query)
         # Items of a list carry neither kind nor apiVersion; whoever keeps one needs both.
         identity = {"apiVersion": resource.api_version, "kind": resource.kind}
@@ -287,13 +281,7 @@ class ApiClient:
         return await self.request("DELETE", resource.path(namespace, name), body=body)
 
     async def watch(
-        self,
-        resource: Resource,
-        resource_version: str,
-        namespace: str | None = None,
-        *,
-        label_selector: str | None = None,
-        field_selector: str | None = None,
+        self, resource: Resource, resource_version: str, namespace: str | None = None, **query: str
     ) -> AsyncIterator[Change | Bookmark]:
         """Yields the changes after `resource_version` until the server ends the watch.
 
@@ -304,7 +292,7 @@ class ApiClient:
         if self._watches is None:
             raise RuntimeError("the client is used as `async with ApiClient(...)`")
         path = resource.path(namespace)
-        query = _selectors(label_selector, field_selector) | {
+        query |= {
             "watch": "true",
             "resourceVersion": resource_version,
             "allowWatchBookmarks": "true",
@@ -338,21 +326,12 @@ class Reflector:
         synced: set once the first list has been handed to the handlers.
     """
 
-    def __init__(
-        self,
-        client: ApiClient,
-        resource: Resource,
-        *,
-        namespace: str | None = None,
-        label_selector: str | None = None,
-        field_selector: str | None = None,
-    ) -> None:
+    def __init__(self, client: ApiClient, resource: Resource, *, namespace: str | None = None, **query: str) -> None:
         self.resource = resource
         self.synced = asyncio.Event()
         self._client = client
         self._namespace = namespace
-        self._labels = label_selector
-        self._fields = field_selector
+        self._query = query
         self._objects: dict[tuple[str, str], KubeObject] = {}
         self._handlers: list[Handler] = []
 
@@ -381,9 +360,7 @@ class Reflector:
                 if version is None:
                     version = await self._list()
                     delay = RETRY_FIRST_S
-                async for change in self._client.watch(
-                    self.resource, version, self._namespace, label_selector=self._labels, field_selector=self._fields
-                ):
+                async for change in self._client.watch(self.resource, version, self._namespace, **self._query):
                     version = self._take(change)
                     delay = RETRY_FIRST_S
                 await asyncio.sleep(RETRY_FIRST_S)  # a server that ends watches at once must not make this a busy loop
@@ -397,9 +374,7 @@ class Reflector:
                 delay = min(2 * delay, RETRY_MOST_S)
 
     async def _list(self) -> str:
-        answer = await self._client.list(
-            self.resource, self._namespace, label_selector=self._labels, field_selector=self._fields
-        )
+        answer = await self._client.list(self.resource, self._namespace, **self._query)
         fresh = {_key(obj): obj for obj in answer.items}
         for key in self._objects.keys() - fresh.keys():
             self._publish(Change(ChangeKind.DELETED, self._objects[key]))
@@ -440,6 +415,41 @@ async def synced(*reflectors: Reflector) -> None:
         await reflector.synced.wait()
 
 
+async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
+    """Runs coroutines concurrently until all have ended. If one fails, the others are cancelled."""
+    async with asyncio.TaskGroup() as tasks:
+        for coroutine in coroutines:
+            tasks.create_task(coroutine)
+
+
+async def reconcile(
+    action: Callable[[], Awaitable[None]], *reflectors: Reflector, changed: asyncio.Event | None = None
+) -> None:
+    """A controller's loop: runs the reflectors, and calls `action` once they have synced and after each change.
+
+    A burst of changes causes one call. An action that fails in the API or in the kernel is repeated after a second.
+    Setting `changed` requests a call too.
+    """
+    pending = changed or asyncio.Event()
+    for reflector in reflectors:
+        reflector.add_handler(lambda _change: pending.set())
+
+    async def loop() -> None:
+        await synced(*reflectors)
+        while True:
+            pending.clear()
+            try:
+                await action()
+            except (ApiError, KernelError) as error:
+                log.warning("%s: %s", action.__qualname__, error)
+                await asyncio.sleep(1)
+                continue
+            await pending.wait()
+            await asyncio.sleep(DEBOUNCE_S)
+
+    await run_all(loop(), *(reflector.run() for reflector in reflectors))
+
+
 def _key(obj: KubeObject) -> tuple[str, str]:
     meta = obj["metadata"]
     return meta.get("namespace") or "", meta["name"]
@@ -448,15 +458,6 @@ def _key(obj: KubeObject) -> tuple[str, str]:
 def _version(obj: KubeObject) -> str:
     version: str = obj["metadata"]["resourceVersion"]
     return version
-
-
-def _selectors(labels: str | None, fields: str | None) -> dict[str, str]:
-    query = {}
-    if labels:
-        query["labelSelector"] = labels
-    if fields:
-        query["fieldSelector"] = fields
-    return query
 
 
 def _decode(raw: bytes) -> KubeObject:

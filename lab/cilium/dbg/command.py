@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from argparse import ArgumentParser
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from meshproof.lab.cilium.api import CliReply, CliRequest, error_reply
 from meshproof.lab.cilium.dbg import output
 from meshproof.lab.cilium.dbg.agent import AgentApi
-from meshproof.lab.cilium.dbg.commandline import parse
 from meshproof.lab.cilium.dbg.kvstore import run_kvstore
 from meshproof.lab.cilium.dbg.troubleshoot import troubleshoot
 from meshproof.lab.cilium.state import AgentState
@@ -23,11 +23,17 @@ _RENDERERS: Mapping[str, Callable[[AgentState], str]] = {
     "service list": output.services,
 }
 
+_PARSER = ArgumentParser(add_help=False, allow_abbrev=False)
+_PARSER.add_argument("positionals", nargs="*")
+_PARSER.add_argument("--recursive", action="store_true")
+for _option in ("--output -o", "--kvstore", "--kvstore-opt", "--key", "--value"):
+    _PARSER.add_argument(*_option.split(), nargs="?", default="")
+
 
 async def run_command(request: CliRequest, agent: AgentApi) -> CliReply:
     """Run a command. Each has one output format, whatever `--output` says."""
     program, *arguments = request.argv
-    command = parse(arguments)
+    command, _ = _PARSER.parse_known_intermixed_args(arguments)
     name = " ".join(command.positionals)
     if program == "cilium-health":
         report = await agent.probe()

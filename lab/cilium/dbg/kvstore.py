@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from argparse import Namespace
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
@@ -10,7 +11,6 @@ from pathlib import Path, PurePosixPath
 from meshproof.lab.cilium.api import CliReply, error_reply
 from meshproof.lab.cilium.connection import EtcdError, EtcdTarget, TlsCredentials
 from meshproof.lab.cilium.dbg.agent import AgentApi
-from meshproof.lab.cilium.dbg.commandline import CommandLine
 from meshproof.lab.cilium.dbg.output import to_json
 from meshproof.lab.cilium.etcd import EtcdClient
 from meshproof.lab.cilium.settings import EtcdSettings, SettingsError, read_settings, split_endpoint
@@ -37,7 +37,7 @@ def read_tls(root: Path, settings: EtcdSettings) -> TlsCredentials:
     return TlsCredentials(ca, certificate, key)
 
 
-async def run_kvstore(command: CommandLine, root: Path, agent: AgentApi) -> CliReply:
+async def run_kvstore(command: Namespace, root: Path, agent: AgentApi) -> CliReply:
     """Run a `kvstore` subcommand. Like the real one, it logs to stdout.
 
     Args:
@@ -46,7 +46,7 @@ async def run_kvstore(command: CommandLine, root: Path, agent: AgentApi) -> CliR
         agent: provides the network namespace and name resolution.
     """
     match command.positionals[1:]:
-        case ["set" as action] if key := command.options.get("key", ""):
+        case ["set" as action] if key := command.key:
             pass
         case [("get" | "set" | "delete") as action, key]:
             pass
@@ -54,8 +54,8 @@ async def run_kvstore(command: CommandLine, root: Path, agent: AgentApi) -> CliR
             return error_reply("Error: Please specify a key")
         case _:
             return error_reply("Error: unknown command; expected get, set or delete")
-    name, _, config = command.options.get("kvstore-opt", "").partition("=")
-    if command.options.get("kvstore") != "etcd" or name != "etcd.config":
+    name, _, config = command.kvstore_opt.partition("=")
+    if command.kvstore != "etcd" or name != "etcd.config":
         return error_reply("Error: Unable to setup kvstore: specify --kvstore etcd --kvstore-opt etcd.config=FILE")
     log = f'time={datetime.now(UTC):%FT%T.%fZ} level=info msg="Creating etcd client" subsys=cilium-dbg\n'
     reply = await _execute(action, key, command, root, PurePosixPath(config), agent)
@@ -63,7 +63,7 @@ async def run_kvstore(command: CommandLine, root: Path, agent: AgentApi) -> CliR
 
 
 async def _execute(
-    action: str, key: str, command: CommandLine, root: Path, config: PurePosixPath, agent: AgentApi
+    action: str, key: str, command: Namespace, root: Path, config: PurePosixPath, agent: AgentApi
 ) -> CliReply:
     try:
         settings = read_settings(read_file(root, config).decode(errors="replace"))
@@ -74,32 +74,19 @@ async def _execute(
         return error_reply(f"Error: Unable to setup kvstore: {error}")
     async with client:
         try:
-            return await _ACTIONS[action](client, key, command)
+            if action == "get":
+                return await _get(client, key, command)
+            await (client.put(key, command.value.encode()) if action == "set" else client.delete(key))
+            return CliReply()
         except EtcdError as error:
-            return error_reply(f"Error: {_ERROR_PREFIXES[action]} key {key}: {error}")
+            return error_reply(f"Error: Unable to {action.replace('get', 'retrieve')} key {key}: {error}")
 
 
-async def _get(client: EtcdClient, key: str, command: CommandLine) -> CliReply:
-    if "recursive" in command.options:
+async def _get(client: EtcdClient, key: str, command: Namespace) -> CliReply:
+    if command.recursive:
         rows = (await client.get_prefix(key)).items
         return CliReply(to_json({row.key: {"Data": base64.b64encode(row.value).decode()} for row in rows}))
     row = await client.get(key)
     if row is None:
         return error_reply(f"Error: key {key} is not found")
     return CliReply(f"{row.key} => {row.value.decode(errors='replace')}\n")
-
-
-async def _set(client: EtcdClient, key: str, command: CommandLine) -> CliReply:
-    if "value" not in command.options:
-        return error_reply("Error: Please specify a value with --value")
-    await client.put(key, command.options["value"].encode())
-    return CliReply()
-
-
-async def _delete(client: EtcdClient, key: str, _command: CommandLine) -> CliReply:
-    await client.delete(key)
-    return CliReply()
-
-
-_ACTIONS = {"get": _get, "set": _set, "delete": _delete}
-_ERROR_PREFIXES = {"get": "Unable to retrieve", "set": "Unable to set", "delete": "Unable to delete"}

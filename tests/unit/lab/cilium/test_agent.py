@@ -12,13 +12,11 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from types import SimpleNamespace
 
-import pytest
-
 from meshproof.lab.cilium import api, cluster_view, keys
 from meshproof.lab.cilium.clustermesh_apiserver import exported_state
 from meshproof.lab.cilium.dbg import program
 from meshproof.lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints
-from meshproof.lab.cilium.mounts import FolderWatch, SettingsMounts
+from meshproof.lab.cilium.mounts import SettingsMounts
 from meshproof.lab.cilium.names import CLUSTERMESH_SECRET, REMOTE_SECRET
 from meshproof.lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, NAMESPACE
 from meshproof.lab.kube.client import AlreadyExists
@@ -227,26 +225,6 @@ def test_mounts_rewrite_only_changed_secret_keys(tmp_path):
         cluster.secrets.put(secret(CLUSTERMESH_SECRET))
         await wait_until(lambda: not (folders[1] / "west").exists())
         task.cancel()
-
-    asyncio.run(scenario())
-
-
-@pytest.mark.parametrize("change", ["write", "replace", "remove"])
-def test_folder_watch_reports_change(tmp_path, change):
-    (tmp_path / "old").write_text("old")
-
-    async def scenario():
-        changed = asyncio.Event()
-        with FolderWatch() as watch:
-            watch.add(tmp_path, changed.set)
-            if change == "write":
-                (tmp_path / "old").write_text("new")
-            elif change == "replace":
-                (tmp_path / "old").rename(tmp_path / "new")
-            else:
-                (tmp_path / "old").unlink()
-            async with asyncio.timeout(TIMEOUT_S):
-                await changed.wait()
 
     asyncio.run(scenario())
 

@@ -15,7 +15,6 @@ from meshproof.analysis.parsers.kvstoremesh import parse_troubleshoot
 from meshproof.lab.cilium.api import CliRequest
 from meshproof.lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
 from meshproof.lab.cilium.dbg.command import run_command
-from meshproof.lab.cilium.dbg.commandline import parse
 from meshproof.lab.cilium.etcd import EtcdClient
 from meshproof.lab.cilium.remote import KvstoreAccess
 from meshproof.lab.cilium.state import NodeHealth
@@ -147,10 +146,3 @@ def test_rejects_unknown_command():
     reply = run("cilium-dbg bpf nothing list")
     assert (reply.code, reply.out) == (1, "")
     assert "node list" in reply.err
-
-
-@pytest.mark.parametrize("options", [["-o", "json"], ["-ojson"], ["--output", "json"], ["--output=json"]])
-def test_parses_all_option_syntaxes(options):
-    command = parse(["kvstore", "get", "--recursive", "cilium/", *options])
-    assert command.positionals == ("kvstore", "get", "cilium/")
-    assert command.options == {"output": "json", "recursive": "true"}

@@ -25,7 +25,7 @@ from meshproof.lab.cilium.connection import (
     PermissionDeniedError,
     TlsCredentials,
 )
-from meshproof.lab.cilium.dbg.commandline import parse
+from meshproof.lab.cilium.dbg.command import _PARSER
 from meshproof.lab.cilium.dbg.kvstore import run_kvstore
 from meshproof.lab.cilium.etcd import EtcdClient, KeyValue
 from meshproof.lab.cilium.names import ADMIN_SECRET, kvstore_host
@@ -356,7 +356,7 @@ def pod(etcd, tmp_path):
 def dbg(line: str, pod: Path):
     options = f"--kvstore etcd --kvstore-opt etcd.config=/var/lib/cilium/clustermesh/{WEST}"
     agent = LoopbackAgent()
-    return asyncio.run(run_kvstore(parse(f"{line} {options}".split()), pod, agent))
+    return asyncio.run(run_kvstore(_PARSER.parse_intermixed_args(f"{line} {options}".split()), pod, agent))
 
 
 def test_cilium_dbg_kvstore_reads_and_reports_denials(etcd, pod):

@@ -12,7 +12,6 @@ from meshproof.lab.cilium import keys
 from meshproof.lab.cilium.connection import EtcdRequestError
 from meshproof.lab.cilium.endpoints import ClusterInfo, identity_labels
 from meshproof.lab.cilium.etcd import KeyEvent, KeyValue, RangeResult, prefix_end
-from meshproof.lab.cilium.health import checksum
 from meshproof.lab.cilium.remote import ClusterIds, RemoteCache
 from meshproof.lab.cilium.settings import EtcdSettings, SettingsError, read_settings
 from meshproof.lab.cilium.state import Backend, NodeSource
@@ -117,9 +116,3 @@ def test_etcd_config_round_trip():
 def test_rejects_config_without_valid_endpoint(text):
     with pytest.raises(SettingsError):
         read_settings(text)
-
-
-def test_checksum_verifies_to_zero():
-    data = b"\x08\x00\x00\x00\x12\x34\x00\x01"
-    summed = data[:2] + checksum(data).to_bytes(2, "big") + data[4:]
-    assert checksum(summed) == 0

@@ -27,7 +27,7 @@ def test_uses_only_ready_endpoints():
 
 
 def test_headless_services_are_not_proxied():
-    assert service_ports([service(address="None")], [endpoint_slice(("192.168.0.70", True))]) == ()
+    assert list(service_ports([service(address="None")], [endpoint_slice(("192.168.0.70", True))])) == []
 
 
 def test_ignores_other_protocols_and_services():
