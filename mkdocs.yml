@@ -36,6 +36,7 @@ nav:
       - guides/native-routing.md
       - guides/cni-variants.md
       - guides/outages.md
+      - guides/own-checks.md
       - guides/policy-lint.md
       - guides/provisioning.md
       - guides/lab.md

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from meshproof.fixtures.checks import requirement as requirement
+    from meshproof.model.facts.findings import gap_findings as gap_findings
     from meshproof.model.facts.gap import Gap as Gap
     from meshproof.model.plan import Plan as Plan
     from meshproof.model.subjects import ClusterRef as ClusterRef
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from meshproof.model.verdict import conclude as conclude
     from meshproof.model.verdict import not_applicable as not_applicable
     from meshproof.model.verdict import not_tested as not_tested
+    from meshproof.probes.observers.observer import Phase as Phase
     from meshproof.probes.observers.observer import observer as observer
     from meshproof.probes.runtime.mesh import Mesh as Mesh
     from meshproof.probes.runtime.permissions import RbacRule as RbacRule
@@ -31,13 +33,14 @@ else:
     # Imported on first use: the command line and the lab's daemons must start without pytest and pydantic.
     _MODULES = {
         "requirement": "fixtures.checks",
+        "gap_findings": "model.facts.findings",
         "Gap": "model.facts.gap",
         "Plan": "model.plan",
         **dict.fromkeys(
             ("ClusterRef", "NodeRef", "ObjectRef", "PathRef", "PodRef", "RegionRef", "Subject"), "model.subjects"
         ),
         **dict.fromkeys(("Finding", "Verdict", "conclude", "not_applicable", "not_tested"), "model.verdict"),
-        "observer": "probes.observers.observer",
+        **dict.fromkeys(("Phase", "observer"), "probes.observers.observer"),
         "Mesh": "probes.runtime.mesh",
         "RbacRule": "probes.runtime.permissions",
         "ProbeSet": "probes.runtime.probe_pods",

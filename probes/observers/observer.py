@@ -57,6 +57,7 @@ class Family:
 
 
 _declared: dict[str, Family] = {}
+_RESERVED = ("plan", "fleet", "mesh", "probe_set", "provider", "evidence", "outages", "request")
 
 
 def observer(
@@ -91,6 +92,8 @@ def observer(
     def declare(function: ObserverT) -> ObserverT:
         if name in _declared:
             raise ValueError(f"{_declared[name].observe.__module__} declares the fact family {name} too")
+        if name in _RESERVED or not name.isidentifier():
+            raise ValueError(f"{name} is the name of a fixture, or cannot be one")
         if (kind := get_type_hints(function).get("return")) is None:
             raise ValueError(f"{function.__name__} needs a return annotation: the type of its facts")
         rules = rbac if callable(rbac) else partial(_constant, tuple(rbac))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import re
 import shutil
-import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -56,11 +55,10 @@ def test_documented_options_exist(page: Path, pytestconfig: pytest.Config) -> No
     assert named <= known
 
 
-def test_contributing_example(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_contributing_example(tmp_path: Path) -> None:
     text = (ROOT / "CONTRIBUTING.md").read_text()
     entry, *modules = re.findall(r"^```(?:yaml|python)\n(.*?)^```", text, re.M | re.S)
     example = SimpleNamespace()
-    monkeypatch.setitem(sys.modules, "meshproof.analysis.addressing.hostnames", example)
     for module in modules:
         exec(module, vars(example))
     suites = shutil.copytree(ROOT / "suites", tmp_path / "suites", ignore=shutil.ignore_patterns("*.py*"))
@@ -72,7 +70,7 @@ def test_contributing_example(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -
     verdicts = []
     for labels in ("ab", "aa", ""):
         nodes = tuple(Node("east", "node", None, True, (("kubernetes.io/hostname", name),)) for name in labels)
-        example.test_hostname_labels_are_unique(SimpleNamespace(inventory=Inventory(nodes, (), ())), verdicts.append)
+        verdicts.append(example.test_hostname_labels_are_unique(Inventory(nodes, (), ())))
     assert [verdict.outcome for verdict in verdicts] == [Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE]
 
 

@@ -56,6 +56,7 @@ def test_validate_replay_and_attach(lab, folder):
     document |= {"kubeconfig": "kubeconfig", "probes": {"capture": True}}
     (folder / "prod.yaml").write_text(yaml.safe_dump(document))
     shutil.copy(ROOT / "examples/environments/provision-aws.yaml", folder)
+    shutil.copytree(ROOT / "examples/team-suite", folder / "team-suite")
     for name in ("conftest.py", "analysis.py"):
         (folder / name).write_text("raise SystemExit('imported from the working directory')")
     user = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
@@ -80,8 +81,8 @@ def test_validate_replay_and_attach(lab, folder):
     assert "meshproof[lab]" in meshproof("lab list", 4)
     assert "meshproof[lab]" in meshproof("run lab", 4)
 
-    expected = dict.fromkeys(("NET-ADDR-003", "NET-POD-001", "MESH-CP-002"), "met")
-    selection = " ".join(f"--requirement {each}" for each in expected)
+    expected = dict.fromkeys(("NET-ADDR-003", "NET-POD-001", "MESH-CP-002", "ACME-001", "ACME-002"), "met")
+    selection = "--suite team-suite " + " ".join(f"--requirement {each}" for each in expected)
     meshproof(f"run prod.yaml -n 1 --record today {selection}")
     assert verdicts("reports") == expected
     assert "meshproof[capture]" in meshproof(f"replay today --reports again {selection} --requirement NET-MTU-004", 11)

@@ -1,0 +1,39 @@
+"""The facts that only this suite needs."""
+
+from dataclasses import dataclass
+
+from meshproof import Gap, Mesh, ProbeSet, RbacRule, observer
+
+
+@dataclass(frozen=True)
+class StorageClass:
+    """A StorageClass and its `volumeBindingMode`."""
+
+    region: str
+    name: str
+    binding_mode: str
+
+
+@dataclass(frozen=True)
+class StorageClasses:
+    """The StorageClasses of all clusters."""
+
+    items: tuple[StorageClass, ...]
+    gaps: tuple[Gap, ...]
+
+
+@observer(
+    "storage_classes",
+    needs=[],  # it only reads the API, so it works in the read-only tier
+    rbac=[RbacRule("list", "storage.k8s.io", "storageclasses", None, "to read the volume binding modes")],
+)
+def observe_storage_classes(mesh: Mesh, _probe_set: ProbeSet) -> StorageClasses:
+    """List the StorageClasses. A cluster that does not answer becomes a gap."""
+    items: list[StorageClass] = []
+    gaps: list[Gap] = []
+    for region, result in mesh.each_region(lambda cluster: cluster.items("/apis/storage.k8s.io/v1/storageclasses")):
+        if isinstance(result, Exception):
+            gaps.append(Gap.of(region, "StorageClasses", result))
+        else:
+            items += (StorageClass(region, each["metadata"]["name"], each["volumeBindingMode"]) for each in result)
+    return StorageClasses(tuple(items), tuple(gaps))
