@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from meshproof.model.plan import CLUSTER_DOMAIN
+from meshproof.model.plan import CLUSTER_DOMAIN, RegionPlan
 
 FIRST_NODE = 10
 """Offset of the first node in its subnet. AWS and Azure reserve offsets 0 to 3."""
@@ -106,3 +106,8 @@ class ClusterSpec:
     def api_server_sans(self) -> list[str]:
         """The names that the API server's certificate needs besides its defaults; loopback is for SSH tunnels."""
         return sorted({"127.0.0.1", self.hosts[0].address, urlsplit(self.server).hostname or "127.0.0.1"})
+
+
+def node_names(region: RegionPlan) -> list[str]:
+    """Return the names of the machines that a cloud provider creates, the control plane first."""
+    return [f"{region.name}-node-{n + 1}" for n in range(region.node_count)]

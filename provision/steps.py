@@ -47,6 +47,10 @@ class ProgressLog:
         sys.stderr.write(f"[{minutes:02}:{seconds:02}] {text}\n")
 
 
+class StepTimeoutError(ProvisionError):
+    """A step has reached its deadline."""
+
+
 class StepError(ProvisionError):
     """A step failed. The message names it and ends with the last lines of its log."""
 
@@ -94,7 +98,7 @@ class StepContext:
             raise ProvisionError("interrupted")
         seconds = self.started + self.timeout - time.monotonic()
         if seconds <= 0:
-            raise ProvisionError(f"timed out after {self.timeout:g} s{waiting_for and ' waiting for '}{waiting_for}")
+            raise StepTimeoutError(f"timed out after {self.timeout:g} s{waiting_for and ' waiting for '}{waiting_for}")
         return seconds
 
     def wait_for(self, what: str, fetch: Callable[[], T | None], *, interval: float = 2.0) -> T:

@@ -7,7 +7,7 @@ profile: azure-cilium
 provider:
   kind: azure
   subscription: 00000000-0000-0000-0000-000000000001  # CHANGE: from `az account list`
-  machine_type: Standard_D4s_v5
+  machine_type: Standard_D4s_v5  # needs a quota of 12 vCPUs per region, in total and for this family
   ttl: 4h                    # after this, `meshproof reap` deletes it; nothing else does
   max_cost: 15               # USD for the whole TTL
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
@@ -179,9 +178,8 @@ class Catalogue:
         areas = {requirement.area for requirement in self.requirements}
         for name in names:
             if name not in areas and name not in self._ids():
-                padded = re.sub(r"\d+$", lambda number: number[0].zfill(3), name)
                 raise CatalogueError(
-                    f"{name} is neither a requirement nor an area{did_you_mean(padded, self._ids() | areas)}"
+                    f"{name} is neither a requirement nor an area{did_you_mean(name, self._ids() | areas)}"
                 )
         return tuple(item for item in self.requirements if not names or item.id in names or item.area in names)
 

@@ -809,7 +809,8 @@ class Plan(Section, kw_only=True):
     )
     soak: Soak | None = setting("minimum time to hold idle connections; --soak overrides it", default=None)
     embedded_etcd: Flag | None = setting(
-        "whether the clusters are k3s with embedded etcd; by default with azure-cilium only", default=None
+        "whether the clusters are k3s with embedded etcd; by default with azure-cilium or a provisioned k3s",
+        default=None,
     )
     scope: GateScope = setting("what a run must verify to pass the gate", default=GateScope())
     waivers: tuple[Waiver, ...] = setting("accepted violations", default=())

@@ -29,6 +29,7 @@ T = TypeVar("T")
 STEP_TIMEOUT = 600
 """Seconds; most steps wait for image pulls."""
 
+_REDUNDANCY = "NET-ROUTE-004"
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _TUNNELS = {Cni.CALICO_BGP: (Encapsulation.IPIP,), Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE)}
 
@@ -70,8 +71,16 @@ def check_addons(environment: Environment) -> None:
 
 
 def check_node_counts(environment: Environment) -> None:
-    """Raise `ProvisionError` if a planned region lacks a node for each database pod. Contacts no cluster."""
+    """Raise `ProvisionError` if a planned region lacks a node for a database pod or a route reflector."""
     plan = environment.plan()
+    waived = any(waiver.requirement == _REDUNDANCY for waiver in plan.waivers)
+    for region in plan.regions if "cni" in selected_addons(environment) and not waived else ():
+        if (len(region.route_reflector_nodes) or region.node_count) < calico.REFLECTORS:
+            raise ProvisionError(
+                f"a single route reflector or clustermesh-apiserver would violate {_REDUNDANCY}",
+                where=region.name,
+                remedy="raise node_count or list a second node in route_reflectors, or add a waiver",
+            )
     replicas, smallest = database_of(plan).replicas, min(plan.regions, key=lambda region: region.node_count)
     if "cockroachdb" in selected_addons(environment) and replicas > smallest.node_count:
         raise ProvisionError(
@@ -194,12 +203,16 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cni", "regions[].as_number", "a different ASN in each region"
     if plan.encrypted:
         yield "cni", "cni.encryption", "none"
-    if plan.cni_settings.tunnel_port:
-        yield "cni", "cni.tunnel_port", "the default"
-    if plan.cni_settings.cross_subnet:
-        yield "cni", "cni.cross_subnet", "false"
-    if plan.cni_settings.namespace:
-        yield "cni", "cni.namespace", "the default"
+    for key in ("tunnel_port", "cross_subnet", "namespace", "federation", "overhead"):
+        if getattr(plan.cni_settings, key):
+            yield "cni", f"cni.{key}", "the default"
+    if plan.cni is Cni.CALICO_BGP and any(region.block_size < 20 for region in plan.regions):
+        yield "cni", "regions[].block_size", "20 to 32"
+    if any(region.node_local_dns for region in plan.regions):
+        yield "dns", "regions[].node_local_dns", "unset"
+    ends = [(DATABASE, region.name) for region in plan.regions]
+    if plan.policy and any(database.rpc_port not in plan.policy.ports(a, b) for a in ends for b in ends):
+        yield "policy", "policy.allow", f"port {database.rpc_port} between the database pods of all regions"
     if len(plan.pod_cidrs) > len(plan.regions):
         yield "cni", "regions[].pod_cidr", "one CIDR per region"
         if plan.cni is Cni.CALICO_BGP:

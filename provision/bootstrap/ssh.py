@@ -9,7 +9,7 @@ from pathlib import Path
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.ssh_command import ROOT, strict_options
-from meshproof.provision.steps import StepContext
+from meshproof.provision.steps import StepContext, StepTimeoutError
 
 SCRIPTS = Path(__file__).with_name("scripts")
 
@@ -60,7 +60,13 @@ class RemoteHost:
                 )
             return result.returncode == 0
 
-        step.wait_for(f"SSH login as {self.host.user} at {self.host.address}:{self.host.port}", try_login)
+        try:
+            step.wait_for(f"SSH login as {self.host.user} at {self.host.address}:{self.host.port}", try_login)
+        except StepTimeoutError as error:
+            error.remedy = (
+                "check that underlay.administrators, or your own firewall, admits this machine's public address"
+            )
+            raise
 
     def call(self, step: StepContext, function: str, **variables: str) -> str:
         """Call a shell function, written "SCRIPT:FUNCTION", and return what it writes to descriptor 3.

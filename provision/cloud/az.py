@@ -37,7 +37,7 @@ _ADVICE = {
     "ERROR|$": ("the command failed", ""),
 }
 _EXCERPT = 400
-_PROCESSES = 12
+PROCESSES = 12
 
 
 @dataclass(frozen=True)
@@ -74,5 +74,5 @@ class Az:
         Each id gets its own process. Given several --ids, az exits with 0 if only some fail, and 2.91 sporadically
         fails one with "url parameter resourceGroupName is required".
         """
-        results = map_concurrently(lambda resource: self(*arguments, "--ids", resource), ids, limit=_PROCESSES)
+        results = map_concurrently(lambda resource: self(*arguments, "--ids", resource), ids, limit=PROCESSES)
         return [result for _, result in results]

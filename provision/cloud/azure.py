@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import subprocess
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -28,20 +29,23 @@ RENAMED_FIELDS = {
 
 
 def query_azure(subscription: str = "") -> dict[str, list[Any]]:
-    """Return the resources of each of `azure_facts.KINDS` in the subscription, by default the current one.
+    """Return the resources of each of `LISTABLE_KINDS` in the subscription, by default the current one.
 
     Raises:
         ProvisionError: az is missing or not logged in, permission is denied, or Azure is unreachable.
     """
     scope = ("--subscription", subscription) if subscription else ()
-    resources = dict(map_concurrently(lambda kind: _query(kind, "list", *scope), LISTABLE_KINDS))
-    subnets = (subnet for vnet in resources["vnet"] for subnet in vnet["subnets"])
-    tables = sorted({subnet["routeTable"]["id"] for subnet in subnets if subnet.get("routeTable")})
-    return {**resources, "route-table": _route_tables(tables) if tables else []}
+    return dict(map_concurrently(lambda kind: _query(kind, "list", *scope), LISTABLE_KINDS))
 
 
-def _route_tables(ids: list[str]) -> list[Any]:
-    """`az ... show --ids` exits with 0 when only some of the ids fail, and leaves those out."""
+def route_tables(vnets: Iterable[Mapping[str, Any]]) -> list[Any]:
+    """Return the route tables of the VNets' subnets. Raises ProvisionError as `query_azure` does."""
+    ids = sorted(
+        {subnet["routeTable"]["id"] for vnet in vnets for subnet in vnet["subnets"] if subnet.get("routeTable")}
+    )
+    if not ids:
+        return []
+    # az exits with 0 when only some of the ids fail, and leaves those out.
     tables = [table for table in _query("route-table", "show", "--ids", *ids) if table]
     returned = {table["id"].lower() for table in tables}
     if missing := [each for each in ids if each.lower() not in returned]:
@@ -95,10 +99,7 @@ def _run(command: list[str]) -> tuple[int, str, str]:
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
-        env={
-            **os.environ,
-            "AZURE_CORE_DISABLE_CONCURRENT_IDS": "true",
-        },  # see `meshproof.provision.cloud.az.Az.for_each`
+        env=os.environ | {"AZURE_CORE_DISABLE_CONCURRENT_IDS": "true"},  # see `Az.for_each`
         text=True,
         start_new_session=True,
     ) as process:

@@ -206,15 +206,21 @@ def parse_networks(regions: Sequence[RegionPlan], responses: Mapping[str, Sequen
         raise ProvisionError(f"cannot parse the Azure response: {error!r}") from error
 
 
+def planned_vnets(regions: Sequence[RegionPlan], vnets: Sequence[Json]) -> list[Json]:
+    """Return the VNets that `parse_networks` would use. Raises ProvisionError if none matches a region."""
+    by_id = {_id(vnet): vnet for vnet in vnets}
+    return [by_id[name] for region in regions for name in _vnets(region, by_id)]
+
+
 def _vnets(plan: RegionPlan, vnets: Mapping[str, Json]) -> dict[str, IPv4Network]:
     """Return {VNet id: CIDR} of the VNets that match the plan, preferring those whose location is the region's name."""
     matches = {
         name: overlap
         for name, vnet in vnets.items()
-        if (overlap := match_planned_cidr(plan, _prefixes(vnet["addressSpace"])))
+        if (overlap := match_planned_cidr(plan, _prefixes(vnet.get("addressSpace") or {})))
     }
     if not matches:
-        available = [str(cidr) for vnet in vnets.values() for cidr in _prefixes(vnet["addressSpace"])]
+        available = [str(cidr) for vnet in vnets.values() for cidr in _prefixes(vnet.get("addressSpace") or {})]
         raise ProvisionError(
             "no VNet matches the plan",
             where=plan.name,

@@ -31,6 +31,7 @@ def query_cloud(
         lists = azure.query_azure(subscription)
         if provisioned:
             lists["vnet"] = [v for v in lists["vnet"] if (v.get("tags") or {}).get(ENVIRONMENT_TAG) == provisioned]
+        lists["route-table"] = azure.route_tables(azure_facts.planned_vnets(regions, lists["vnet"]))
         return azure_facts.parse_networks(regions, lists)
     from meshproof.provision.cloud import aws, aws_facts, ec2
 

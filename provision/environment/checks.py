@@ -24,7 +24,6 @@ from meshproof.model.plan import (
     Encapsulation,
     RegionPlan,
 )
-from meshproof.model.suggestions import closest_match
 from meshproof.model.tier import Tier
 from meshproof.model.values import serialize_port_range
 from meshproof.provision.environment.cni_checks import check_cni
@@ -125,18 +124,19 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
                 str(path),
             )
             continue
-        yield from _check_context(kubeconfig, context, ("regions", index, "context"), region, servers)
+        at: Location = ("regions", index, "context")
+        if context in kubeconfig.contexts:
+            yield from _check_context(kubeconfig, context, at, region, servers)
+            continue
+        used = {environment.context_of(each) for each in environment.regions if environment.kubeconfig_of(each) == path}
+        unused = [name for name in kubeconfig.contexts if name not in used]
+        advice = one_of(context, unused) if unused else "a context for this region; other regions use all that it has"
+        yield Problem(at, f"is not a context of {kubeconfig.path}", advice, context)
 
 
 def _check_context(
     kubeconfig: Kubeconfig, context: str, at: Location, region: RegionPlan, servers: dict[str, RegionPlan]
 ) -> Iterator[Problem]:
-    if context not in kubeconfig.contexts:
-        available = ", ".join(kubeconfig.contexts)
-        suggestion = closest_match(context, kubeconfig.contexts)
-        advice = f"{suggestion}? (available contexts: {available})" if suggestion else f"one of {available}"
-        yield Problem(at, f"is not a context of {kubeconfig.path}", advice, context)
-        return
     try:
         cluster = kubeconfig.cluster(context)
     except KubeconfigError as error:

@@ -13,6 +13,7 @@ from meshproof.model.plan import Cloud, OutageSettings, Plan, RegionPlan
 from meshproof.model.section import adapter, setting
 from meshproof.model.tier import DECLARABLE, Tier
 from meshproof.model.values import FilePath, Soak
+from meshproof.provision.cluster_spec import Distribution
 from meshproof.provision.environment.sections.access import Outside, Probes, Ssh
 from meshproof.provision.environment.sections.addons import AddonSettings
 from meshproof.provision.environment.sections.provider import (
@@ -20,6 +21,7 @@ from meshproof.provision.environment.sections.provider import (
     AwsSettings,
     AzureSettings,
     ProviderSettings,
+    ProvisionedSettings,
 )
 from meshproof.provision.errors import ProvisionError
 
@@ -41,6 +43,12 @@ class Environment(Plan, kw_only=True):
     ssh: Ssh | None = setting("SSH access to the nodes", default=None)
     probes: Probes = setting("the probe pods", default=Probes())
     addons: AddonSettings = setting("what provisioning installs in the clusters", default=AddonSettings())
+
+    def __post_init__(self) -> None:
+        """Also apply the defaults that follow from the provider."""
+        super().__post_init__()
+        if isinstance(self.provider, ProvisionedSettings) and self.embedded_etcd is None:
+            self._fill(embedded_etcd=self.provider.distribution is Distribution.K3S)
 
     @classmethod
     def from_plan(cls, plan: Plan, **access: Any) -> Self:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from ipaddress import IPv4Network
 
 from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Encapsulation
-from meshproof.provision.cluster_spec import FIRST_NODE, Distribution
+from meshproof.provision.cluster_spec import FIRST_NODE, Distribution, node_names
 from meshproof.provision.environment.errors import Location, Problem, one_of
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.provider import (
@@ -16,6 +17,11 @@ from meshproof.provision.environment.sections.provider import (
     ProvisionedSettings,
     SshSettings,
 )
+
+RESERVED_CIDRS = tuple(
+    map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "168.63.129.16/32", "169.254.0.0/16", "224.0.0.0/3"))
+)
+"""Not routable, or the addresses of the clouds' metadata services and of Azure's resolver."""
 
 
 def check_provider(environment: Environment) -> Iterator[Problem]:
@@ -31,7 +37,7 @@ def check_provider(environment: Environment) -> Iterator[Problem]:
     if isinstance(provider, ProvisionedSettings):
         yield from _check_generated_keys(environment)
         yield from _check_provisionable(environment)
-        yield from _check_version(provider)
+        yield from _check_distribution(environment, provider)
     if isinstance(provider, CloudSettings):
         yield from _check_cloud(environment, provider)
     if isinstance(provider, AwsSettings):
@@ -70,7 +76,20 @@ def _check_provisionable(environment: Environment) -> Iterator[Problem]:
                 yield Problem(("regions", index, key), what, "existing clusters, with provider attach")
 
 
-def _check_version(provider: ProvisionedSettings) -> Iterator[Problem]:
+def _check_distribution(environment: Environment, provider: ProvisionedSettings) -> Iterator[Problem]:
+    if environment.embedded_etcd != (provider.distribution is Distribution.K3S):
+        yield Problem(("embedded_etcd",), f"contradicts provider.distribution {provider.distribution.value}", "no key")
+    for index, region in enumerate(environment.regions):
+        if region.service_cidr.prefixlen < 12:
+            yield Problem(("regions", index, "service_cidr"), "is too large", "at most a /12", str(region.service_cidr))
+        if region.block_size - region.pod_cidrs[0].prefixlen > 16:
+            what = "has more blocks than kube-controller-manager accepts"
+            yield Problem(("regions", index, "pod_cidr"), what, f"at most a /{region.block_size - 16}")
+        listed = provider.hosts if isinstance(provider, SshSettings) else ()
+        names = [host.name for host in listed if host.region == region.name] or node_names(region)
+        for name in (each for each in region.route_reflector_nodes if each not in names):
+            at: Location = ("regions", index, "route_reflectors", "nodes")
+            yield Problem(at, "lists a node that will not exist", one_of(name, names), name)
     version = provider.kubernetes_version
     if provider.distribution is Distribution.KUBEADM and tuple(map(int, version.split(".")[:2])) < (1, 31):
         yield Problem(("provider", "kubernetes_version"), "is too old for kubeadm's v1beta4", "1.31 or later", version)
@@ -82,6 +101,11 @@ def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[
         yield Problem(("provider", "kind"), "contradicts profile or underlay.cloud", "one cloud", provider.kind)
     if provider.disk < (minimum := 30 if provider.kind == "azure" else 8) * 2**30:
         yield Problem(("provider", "disk"), "is smaller than the Ubuntu image", f"at least {minimum}Gi, with the unit")
+    if provider.disk > (maximum := 4095 if provider.kind == "azure" else 16384) * 2**30:
+        yield Problem(("provider", "disk"), "is too large for a boot disk", f"at most {maximum}Gi")
+    if provider.kind == "azure" and underlay.path_mtu > 1500:
+        what = "exceeds the MTU of the VMs that provider azure creates"
+        yield Problem(("underlay", "path_mtu"), what, "at most 1500", str(underlay.path_mtu))
     if not underlay.administrators:
         advice = "the public address of this machine, like administrators: [198.51.100.20/32]"
         yield Problem(("underlay", "administrators"), "is missing, so the nodes would be unreachable", advice)
@@ -91,6 +115,15 @@ def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[
     if provider.kind == "azure" and environment.encapsulation is Encapsulation.NONE:
         yield Problem(("cni",), "has no encapsulation, and provider azure creates no pod routes", "VXLAN or Geneve")
     for index, region in enumerate(environment.regions):
+        cidrs = {"network": region.networks, "node_cidr": region.node_cidrs, "pod_cidr": region.pod_cidrs}
+        for key, declared in (cidrs | {"service_cidr": (region.service_cidr,)}).items():
+            for cidr in declared:
+                for reserved in filter(cidr.overlaps, RESERVED_CIDRS):
+                    yield Problem(
+                        ("regions", index, key), f"overlaps the reserved {reserved}", "a private CIDR", str(cidr)
+                    )
+                if provider.kind == "aws" and key in ("network", "node_cidr") and cidr.prefixlen < 16:
+                    yield Problem(("regions", index, key), "is too large for a VPC on AWS", "at most a /16", str(cidr))
         if region.node_cidrs[0].num_addresses <= FIRST_NODE + region.node_count:
             advice = f"addresses for {region.node_count} nodes from offset {FIRST_NODE}"
             yield Problem(("regions", index, "node_cidr"), "is too small", advice, str(region.node_cidrs[0]))

@@ -26,6 +26,15 @@ _SECRET_VALUES = (
     (re.compile(r"\b(AKIA|ASIA)[A-Z0-9]{16}\b"), "an AWS access key"),
     (re.compile(r"\w+://[^/\s:@]+:[^/\s@]+@"), "a password in a URL"),
 )
+_SECRET_HOMES = {
+    "database": "name a file in database.access.password_file or database.access.key",
+    "ssh": "name a key file in ssh.identity_file",
+    "outside": "let the command read its own key file",
+    "addons": "name a file in addons.license_file or addons.values",
+    "probes": "name a Secret of the cluster in probes.pull_secret",
+    **dict.fromkeys(("provider", "outages", "underlay"), "cloud credentials come from AWS_PROFILE or `az login`"),
+}
+"""Where a credential belongs instead, by section."""
 _NOT_SECRET = frozenset({"pull_secret", "node_secret", "client_secret"})
 
 
@@ -81,6 +90,11 @@ def read_yaml(path: Path, *, sample: str = SAMPLE) -> YamlDocument:
                 path,
                 [Problem((), "is not a mapping", f"a mapping, like {sample}", _quote(text[:40], text), 1)],
             )
+        if _child(root, "contexts") and _child(root, "clusters"):
+            advice = f"an environment file; `meshproof init --kubeconfig {path} --context A --context B` drafts one"
+            raise EnvironmentFileError(path, [Problem((), "is a kubeconfig", advice)])
+        if _child(root, "apiVersion"):
+            raise EnvironmentFileError(path, [Problem((), "is a Kubernetes manifest", sample)])
         # Check for secrets first, so that no other error can quote one.
         if problems := list(_find_secrets(root)) or list(_find_duplicate_keys(root)):
             raise EnvironmentFileError(path, problems)
@@ -160,10 +174,11 @@ def _walk(root: yaml.MappingNode) -> Iterator[tuple[Location, yaml.Node, yaml.No
 
 
 def _find_secrets(root: yaml.MappingNode) -> Iterator[Problem]:
-    advice = "no secret: credentials belong in the kubeconfig; rotate this one if the file was shared"
     for location, mark, node in _walk(root):
         if not isinstance(node, yaml.ScalarNode):
             continue
+        home = _SECRET_HOMES.get(str(location[0]), "cluster credentials belong in the kubeconfig")
+        advice = f"no secret: {home}; rotate this one if the file was shared"
         hidden = f"(hidden, {len(node.value)} characters)"
         line = mark.start_mark.line + 1
         secret_type = next((what for pattern, what in _SECRET_VALUES if pattern.search(node.value)), None)

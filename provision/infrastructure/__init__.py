@@ -13,8 +13,9 @@ from datetime import datetime
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Protocol
 
+from meshproof.model.formatting import format_list
 from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, RUN_TAG
-from meshproof.provision.cluster_spec import FIRST_NODE
+from meshproof.provision.cluster_spec import FIRST_NODE, node_names
 from meshproof.provision.errors import ProvisionError
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ def is_managed(tags: Mapping[str, str]) -> bool:
 
 def planned_nodes(region: RegionPlan) -> dict[str, IPv4Address]:
     """Return private addresses by node name. They are fixed, so the cloud rejects a duplicate machine."""
-    return {f"{region.name}-node-{n + 1}": region.node_cidr[FIRST_NODE + n] for n in range(region.node_count)}
+    return {name: region.node_cidr[offset] for offset, name in enumerate(node_names(region), FIRST_NODE)}
 
 
 def public_keys(text: str) -> tuple[str, ...]:
@@ -104,8 +105,22 @@ def require_quota(name: str, *, needed: int, used: int, limit: int) -> None:
         )
 
 
+def require_public_administrator(plan: Plan) -> None:
+    """Raise `ProvisionError` if no connection from the internet can come from `underlay.administrators`."""
+    if not any(source.is_global for source in plan.underlay.administrators):
+        raise ProvisionError(
+            "underlay.administrators has no public address, so the nodes would be unreachable; nothing was created",
+            observed=f"{format_list(plan.underlay.administrators)}: private, or reserved for documentation (RFC 5737)",
+            remedy="list the address that this machine has on the internet, after any NAT",
+        )
+
+
 def require_capacity(plan: Plan, machine_type: str, *, vcpus: int, memory: int) -> None:
-    """Raise `ProvisionError` if a database pod could never be scheduled on a machine with `memory` bytes."""
+    """Raise `ProvisionError` if Kubernetes or a database pod could not run on a machine with `memory` bytes."""
+    if vcpus < 2 or memory < 2 * GIB:
+        raise ProvisionError(
+            f"{machine_type} is too small for Kubernetes; nothing was created", expected="2 vCPUs and 2 GiB"
+        )
     cpu_request, memory_request = (plan.database.cpu or 0, plan.database.memory or 0) if plan.database else (0, 0)
     if cpu_request >= 1000 * vcpus or memory_request >= memory:
         raise ProvisionError(

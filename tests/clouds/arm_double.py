@@ -18,6 +18,7 @@ SUBSCRIPTION, TENANT = (f"00000000-0000-0000-0000-00000000000{n}" for n in (1, 2
 SCOPE = f"/subscriptions/{SUBSCRIPTION}"
 GROUP, DEPLOYMENT = "Microsoft.Resources/resourceGroups", "Microsoft.Resources/deployments"
 VM, VNET = "Microsoft.Compute/virtualMachines", "Microsoft.Network/virtualNetworks"
+NIC, PUBLIC_IP = "Microsoft.Network/networkInterfaces", "Microsoft.Network/publicIPAddresses"
 PEERING = f"{VNET}/virtualNetworkPeerings"
 SUCCEEDED = {"provisioningState": "Succeeded"}
 SKU = {
@@ -32,6 +33,8 @@ def reply(body=None, status=200, headers=()):
 
 
 def type_of(path):
+    if path.startswith(f"{SCOPE}/operationresults/"):
+        return "Microsoft.Resources/subscriptions/operationresults"
     if "/providers/" not in path:
         return "Microsoft.Resources/subscriptions/resources" if path.endswith("/resources") else GROUP
     namespace, *rest = path.partition("/providers/")[2].split("/")
@@ -87,10 +90,12 @@ class ArmDouble(CloudDouble):
         self.inject(f"{method} {path}")
         self._require(type_of(path), {"GET": "read", "PUT": "write", "DELETE": "delete", "POST": "action"}[method])
         if method == "GET":
+            if "/operationresults/" in path.lower() or "monitor" in request.args:
+                return self._result(path)
             return reply(self._read(path, request.args.get("$filter")))
         if method == "DELETE":
             self._delete(path)
-            return reply() if type_of(path) == GROUP else self._operation(path)
+            return self._operation(path)
         if method == "POST":
             return self._act(*path.rsplit("/", 1))
         if type_of(path) == DEPLOYMENT:
@@ -124,7 +129,7 @@ class ArmDouble(CloudDouble):
     def _read(self, path, query):
         kind, last = type_of(path), path.rpartition("/")[2]
         if kind.endswith(("/operations", "/operationStatuses")):
-            return self.operations[int(last)]
+            return self.operations[int(last)][0]
         if last == "skus":
             return {"value": [SKU]}
         if last == "usages":
@@ -147,27 +152,42 @@ class ArmDouble(CloudDouble):
             view["properties"]["instanceView"] = {"statuses": [status]}
         return view
 
-    def _operation(self, path, body=None, **result):
-        """A long-running operation that has finished by the first poll."""
-        self.operations.append({"status": "Succeeded", **result})
-        namespace = type_of(path).split("/")[0]
-        base = f"{SCOPE}/providers/{namespace}/locations/eastus/operations"
-        base = f"{path}/operationStatuses" if type_of(path) == DEPLOYMENT else base
-        url = f"{self.url}{base}/{len(self.operations) - 1}?api-version=2024-01-01"
-        headers = {"Azure-AsyncOperation": url, "Retry-After": "1"} | ({} if body else {"Location": url})
-        return reply(body, 201 if body else 202, headers)
+    def _operation(self, path, body=None, output=None, **result):
+        """A long-running operation that has finished by the first poll.
+
+        A PUT gets 201 and a status URL. Other calls get 202 and also a result URL, which depends on the provider;
+        Resource Manager's own calls have only that.
+        """
+        self.operations.append(({"status": "Succeeded", **result}, output))
+        namespace, query = type_of(path).split("/")[0], f"{len(self.operations) - 1}?api-version=2024-01-01"
+        base = f"{self.url}{SCOPE}/providers/{namespace}/locations/eastus"
+        headers = {"Azure-AsyncOperation": f"{base}/operations/{query}"}
+        if body and type_of(path) == DEPLOYMENT:
+            headers = {"Azure-AsyncOperation": f"{self.url}{path}/operationStatuses/{query}"}
+        elif namespace == "Microsoft.Resources":
+            headers = {"Location": f"{self.url}{SCOPE}/operationresults/{query}"}
+        elif not body and namespace == "Microsoft.Compute":
+            headers["Location"] = f"{base}/operations/{query}&monitor=true"
+        elif not body:
+            headers["Location"] = f"{base}/operationResults/{query}"
+        return reply(body, 201 if body else 202, headers | {"Retry-After": "1"})
+
+    def _result(self, path):
+        _, output = self.operations[int(path.rpartition("/")[2])]
+        return reply(output)
 
     def _act(self, path, action):
         if action == "validate":
-            return reply({"properties": SUCCEEDED})
+            return self._operation(path, output={"properties": SUCCEEDED})
         vm = self._get(path)
         if action == "runCommand":
             if vm["name"] in self.silent:
                 error = {"code": "VMAgentStatusCommunicationError", "message": f"no status from {vm['name']}"}
                 return self._operation(path, status="Failed", error=error)
             message = f"Enable succeeded: \n[stdout]\n{self.host_key(vm['name'])}\n\n[stderr]\n"
-            return self._operation(path, value=[{"code": "ProvisioningState/succeeded", "message": message}])
-        vm["power"] = {"powerOff": "stopped", "start": "running"}[action]
+            output = {"value": [{"code": "ProvisioningState/succeeded", "message": message}]}
+            return self._operation(path, output=output, properties={"output": output})
+        vm["power"] = {"powerOff": "stopped", "deallocate": "deallocated", "start": "running"}[action]
         self.changed(f"{action} {path}")
         return self._operation(path)
 
@@ -251,6 +271,13 @@ class ArmDouble(CloudDouble):
 
     def _delete(self, path):
         resource = self._get(path)
+        if resource["type"] in (NIC, PUBLIC_IP):
+            user = VM if resource["type"] == NIC else NIC
+            if any(path in references(each) for each in self.all(user)):
+                raise CloudApiError(400, "InUse", path)
+        if resource["type"] == VM:
+            self._require("Microsoft.Compute/disks", "delete")
+            del self.store[path.replace("/virtualMachines/", "/disks/").lower()]
         if resource["type"] == PEERING:
             self._other_end(resource)["peeringState"] = "Disconnected"
         self.store = {key: each for key, each in self.store.items() if not f"{key}/".startswith(f"{path}/".lower())}

@@ -116,7 +116,7 @@ class Ec2Double(CloudDouble):
             self._authorize(region, action, request.form)
         if action == "GetServiceQuota":
             code = json.loads(request.data)["QuotaCode"]
-            name, value = ("vCPUs", self.vcpu_quota) if code == "L-1216C47A" else ("per Region", 10)
+            name, value = ("vCPUs", self.vcpu_quota) if code == "L-1216C47A" else ("per Region", 60)
             return Response(json.dumps({"Quota": {"QuotaName": name, "Value": value}}))
         if action == "GetConsoleOutput":
             return self._console(self.regions[region].get_instance(request.form["InstanceId"]))

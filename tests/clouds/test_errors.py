@@ -131,6 +131,8 @@ def test_ssh_timeout_deletes_only_temporary_environment(site, kept, tmp_path):
     if kept:
         site.provision("up")
     environment = site.pipeline.environment
-    with pytest.raises(ProvisionError, match=r"step 'wait for SSH \(.*-node-1\)' failed: timed out"):
+    with pytest.raises(
+        ProvisionError, match=r"(?s)wait for SSH \(.*-node-1\)' failed: timed out.*underlay.administrators"
+    ):
         provider_for(environment).up(environment, folder=tmp_path, progress=NoProgress())
     assert bool(site.double.inventory()) is kept

@@ -10,7 +10,9 @@ import pytest
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.verdict import Outcome
 from meshproof.provision.cloud.clients import query_cloud
-from tests.clouds.double import AZ_HOME
+from meshproof.provision.errors import ProvisionError
+from tests.clouds.arm_double import GROUP, PUBLIC_IP, VM
+from tests.clouds.double import AZ_HOME, ApiFault
 from tests.unit.analysis.underlay.cloud_world import verdicts, world_of
 
 aws_only = pytest.mark.parametrize("cloud", ["aws"])
@@ -95,16 +97,6 @@ def test_reap_and_down_delete_only_managed_resources(site):
     assert site.double.inventory() == foreign
 
 
-@pytest.mark.parametrize("cloud", ["azure"])
-def test_keeps_resource_group_with_unmanaged_resource(site):
-    site.provision("up")
-    [group] = site.double.all("Microsoft.Resources/resourceGroups")
-    site.double.put(f"{group['id']}/providers/Microsoft.Storage/storageAccounts/backups", {})
-    before = site.double.inventory()
-    assert "storageAccounts/backups" in site.provision("down", status=4)
-    assert site.double.inventory() == before
-
-
 @aws_only
 def test_rejects_changed_layout_or_location(site):
     site.provision("up")
@@ -120,13 +112,38 @@ def test_rejects_concurrent_provisioning(site):
         assert "another process" in site.provision("up", status=4)
 
 
-def test_every_permission_of_provisioning_is_used(site, cloud):
+def test_down_stops_the_bill_despite_obstacles_using_every_permission(site, cloud):
     site.double.grant("provision")
     site.provision("up")
     if cloud == "aws":
         _repair_drift(site)
+        _down_with_protected_instance(site)
+    else:
+        _down_with_foreign_resource(site)
     site.provision("down")
+    assert not site.double.inventory()
     assert site.double.used == site.double.granted
+
+
+def _down_with_protected_instance(site):
+    site.double.faults = [ApiFault("east-1 TerminateInstances", "OperationNotPermitted")]
+    assert "is stopped, but its volume and address are still billed" in site.provision("down", status=4)
+    assert (site.double.inventory()["instance"], site.double.stopped()) == (1, {"us-east-1": 1})
+    site.double.faults = []
+
+
+def _down_with_foreign_resource(site):
+    """First with a lock on one VM, then without. The foreign resource is removed afterwards."""
+    [group] = site.double.all(GROUP)
+    foreign = site.double.put(f"{group['id']}/providers/Microsoft.Storage/storageAccounts/backups", {})
+    site.double.faults = [ApiFault("DELETE .*/virtualMachines/westus", "ScopeLocked", 409)]
+    assert "STILL BILLED: the disk of virtualMachines/westus-node-1" in site.provision("down", status=4)
+    assert (site.double.inventory()[VM], site.double.stopped()) == (1, {"westus": 1})
+    site.double.faults = []
+    with pytest.raises(ProvisionError, match=r"(?s)addresses are deleted.*storageAccounts/backups"):
+        site.pipeline.reap(datetime.now(UTC) + timedelta(hours=5))
+    assert not site.double.inventory().keys() & {VM, PUBLIC_IP, "Microsoft.Compute/disks"}
+    del site.double.store[foreign["id"].lower()]
 
 
 def _repair_drift(site):

@@ -120,7 +120,8 @@ def _handles(kubeconfig: str, contexts: Sequence[str]) -> list[ClusterHandle]:
         raise click.UsageError(f"Pass --context once for each of two or more clusters: {', '.join(available)}.")
     for context in contexts:
         if context not in available:
-            raise ProvisionError(f"{kubeconfig} has no context {context!r}", expected=one_of(context, available))
+            unused = [name for name in available if name not in contexts] or list(available)
+            raise ProvisionError(f"{kubeconfig} has no context {context!r}", expected=one_of(context, unused))
     return [ClusterHandle(context, kubeconfig, context) for context in contexts]
 
 

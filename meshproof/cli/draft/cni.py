@@ -23,6 +23,7 @@ from meshproof.probes.observers.cilium.addressing import (
     read_pools,
 )
 from meshproof.probes.observers.cilium.api import config_map
+from meshproof.probes.observers.cilium.settings import host_aliases
 from meshproof.probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
 from meshproof.probes.runtime.cilium_api import AGENT_SELECTOR, namespace_of_agents
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
@@ -116,8 +117,9 @@ def _record_tunnel_port(survey: Survey, port: str | int | None, source: str) -> 
 
 def _read_federation(survey: Survey) -> None:
     """Without federation, Calico's WireGuard ends at the cluster, so it is not `cni.encryption`."""
-    if not _calico_objects(survey, "remoteclusterconfigurations"):
+    if not (remotes := _calico_objects(survey, "remoteclusterconfigurations")):
         return
+    survey.remotes["RemoteClusterConfigurations"] = {each["metadata"]["name"] for each in remotes}
     survey.cni["federation"] = observed(True, f"RemoteClusterConfigurations in {survey.context}")
     if (felix := _felix(survey)).get("wireguardEnabled"):
         survey.cni["encryption"] = observed("wireguard", f"FelixConfiguration in {survey.context}")
@@ -137,6 +139,9 @@ def _read_bgp(survey: Survey) -> None:
         if 2 * len(asns) > len(survey.nodes)
         else observed(identity.as_number, "BGPConfiguration")
     )
+    # A peering with a router or switch does not keep the next hop.
+    peers = {each.as_number for each in configuration.peerings if each.peer_ip and each.keep_next_hop}
+    survey.remotes["BGPPeers"] = {f"AS {asn}" for asn in peers - {None, survey.region["as_number"].value}}
     advertised, source = identity.advertised_service_cidrs, "BGPConfiguration serviceClusterIPs"
     survey.cni["services_routed"] = observed(bool(advertised), source)
     enclosing = [cidr for cidr in advertised if all(used.subnet_of(cidr) for used in survey.used[SERVICES])]
@@ -175,6 +180,9 @@ def _read_cilium(survey: Survey) -> bool:
     _record_tunnel_port(survey, config.get("tunnel-port"), CILIUM_CONFIG)
     survey.region["cluster_id"] = observed(int(config.get("cluster-id") or 0), CILIUM_CONFIG)
     survey.region["cluster_name"] = observed(config.get("cluster-name") or "default", CILIUM_CONFIG)
+    survey.remotes["Cilium's hostAliases"] = {
+        name for name in host_aliases(agents[0]) if name.endswith(".mesh.cilium.io")
+    }
     _read_cilium_ipam(survey, config)
     return True
 

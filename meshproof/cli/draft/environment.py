@@ -98,6 +98,7 @@ def draft_environment(
     relate_dns(surveys)
     _relate_ipv6(surveys)
     _compare_localities(surveys)
+    _count_remotes(surveys)
     top = {"name": Entry(name)} | ({"kubeconfig": Entry(str(kubeconfig))} if kubeconfig else {})
     top["tier"] = Entry(tier, f"what a run may do: {', '.join(DECLARABLE)}; `meshproof doctor` compares them")
     if any(survey.node_values(K3S_ARGUMENTS) and survey.node_values(ETCD_ROLE) for survey in surveys):
@@ -155,6 +156,18 @@ def _compare_localities(surveys: Sequence[Survey]) -> None:
     for survey in surveys:
         if (own := survey.node_values(REGION_LABEL)) and (locality := locality_region(survey)) in regions - own - {""}:
             survey.problems.append(f"the database's --locality has region={locality}, but the Nodes are in {min(own)}")
+
+
+def _count_remotes(surveys: Sequence[Survey]) -> None:
+    """A run would not verify a meshed cluster that was left out, and would report its routes as unplanned."""
+    for survey in surveys:
+        for kind, names in survey.remotes.items():
+            if len(names) >= len(surveys):
+                survey.problems.append(
+                    f"{kind} name {len(names)} other clusters ({', '.join(sorted(names))}), but this file has "
+                    f"{len(surveys)} in all; pass --context for every cluster of the mesh"
+                )
+                return
 
 
 def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:

@@ -30,6 +30,7 @@ class Survey:
         region: its item of `regions`; `cni`, `dns` and `database` are merged with those of the other clusters.
         used: by the key of a CIDR in `region`, the addresses and blocks that the CIDR must contain.
         members: the database's pods.
+        remotes: by the kind of object that names them, one name for each remote cluster.
         problems: what could not be read or is not supported.
     """
 
@@ -44,6 +45,7 @@ class Survey:
     dns: Entries = field(default_factory=dict)
     database: Entries = field(default_factory=dict)
     used: dict[str, list[IPv4Network]] = field(default_factory=dict)
+    remotes: dict[str, set[str]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
 
     @property

@@ -8,7 +8,8 @@ from meshproof.model.plan import Encapsulation, Plan
 from meshproof.provision.cloud.ec2 import Ec2, Json, client
 from meshproof.provision.environment.sections.provider import AwsSettings
 from meshproof.provision.errors import ProvisionError
-from meshproof.provision.infrastructure import require_capacity, require_quota
+from meshproof.provision.infrastructure import require_capacity, require_public_administrator, require_quota
+from meshproof.provision.infrastructure.aws.security_group import ingress_rules
 
 CANONICAL = "099720109477"
 UBUNTU = "ubuntu/images/hvm-ssd-gp3/ubuntu-noble-24.04-amd64-server-*"
@@ -18,15 +19,17 @@ _STANDARD_FAMILY = re.compile(r"([acdhimrtz]|im|is)\d")
 
 def check_region(ec2: Ec2, plan: Plan, settings: AwsSettings) -> None:
     """Raise `ProvisionError` if the region cannot hold its part of the plan."""
-    if plan.encapsulation is Encapsulation.NONE and re.search(
-        r"\.(amazonaws\.com|api\.aws)", client("ec2", ec2.region).meta.endpoint_url
-    ):
+    real = re.search(r"\.(amazonaws\.com|api\.aws)", client("ec2", ec2.region).meta.endpoint_url)
+    if real and plan.encapsulation is Encapsulation.NONE:
         raise ProvisionError(
             "VPC peering does not carry pod addresses outside the VPCs' CIDRs; nothing was created",
             remedy="use Calico or Cilium with encapsulation; native routing works only against an EC2 emulator",
         )
+    if real:
+        require_public_administrator(plan)
     choose_zone(ec2, settings)
-    choose_image(ec2, settings)
+    if (image := choose_image(ec2, settings)).get("Architecture", "").startswith("arm"):
+        raise ProvisionError(f"{image['ImageId']} is not supported; nothing was created", expected="an x86-64 AMI")
     [machine] = ec2.describe("instance_types", InstanceTypes=[settings.machine_type])
     if machine.get("Hypervisor") != "nitro" or "x86_64" not in machine["ProcessorInfo"]["SupportedArchitectures"]:
         raise ProvisionError(
@@ -36,6 +39,7 @@ def check_region(ec2: Ec2, plan: Plan, settings: AwsSettings) -> None:
     vcpus, nodes = machine["VCpuInfo"]["DefaultVCpus"], plan.region(ec2.region).node_count
     require_capacity(plan, settings.machine_type, vcpus=vcpus, memory=machine["MemoryInfo"]["SizeInMiB"] * 2**20)
     _check_quota(ec2, "vpc", "L-F678F1CE", needed=1, used=len(ec2.describe("vpcs")))
+    _check_quota(ec2, "vpc", "L-0EA8095F", needed=len(set(ingress_rules(plan, plan.region(ec2.region)))), used=0)
     _check_quota(ec2, "ec2", "L-0263D0A3", needed=nodes, used=len(ec2.describe("addresses")))
     if _STANDARD_FAMILY.match(settings.machine_type):
         _check_quota(ec2, "ec2", "L-1216C47A", needed=nodes * vcpus, used=_standard_vcpus(ec2))

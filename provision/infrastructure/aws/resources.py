@@ -114,12 +114,30 @@ def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **para
 
 def delete_all(ec2: Ec2, run_id: str) -> None:
     """Delete the run's resources in the region, the billed ones first, and wait until a scan finds none."""
-    if instances := [each["InstanceId"] for each in find(ec2, INSTANCE, run_id)]:
-        ec2.call(INSTANCE.delete, InstanceIds=instances)
-        ec2.wait_for_state(instances, "terminated")
+    errors, terminated, kept = [], [], []
+    # One at a time: a protected instance would fail the call for all.
+    for instance in (each["InstanceId"] for each in find(ec2, INSTANCE, run_id)):
+        try:
+            ec2.call(INSTANCE.delete, InstanceIds=[instance])
+            terminated.append(instance)
+        except AwsError as error:
+            errors.append(error)
+            kept.append(instance)
+            with suppress(AwsError):
+                ec2.call("stop_instances", InstanceIds=[instance])
+                error.what += f"; {instance} is stopped, but its volume and address are still billed"
+    if terminated:
+        ec2.wait_for_state(terminated, "terminated")
     for kind in DELETION_ORDER:
         for item in find(ec2, kind, run_id):
-            _delete(ec2, kind, item)
+            if item.get("InstanceId") in kept:
+                continue
+            try:
+                _delete(ec2, kind, item)
+            except AwsError as error:
+                errors.append(error)
+        if errors:  # later kinds cost nothing, and may depend on what is left
+            raise errors[0]
 
     def all_deleted() -> bool:
         remaining = scan(ec2, run_id)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network
 
 from meshproof.analysis.underlay.security_groups.evaluation import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
-from meshproof.model.plan import Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan, RegionPlan
 from meshproof.provision.cloud.ec2 import Ec2, Json
 
 PROBE_PORTS = (20257, 20258)
@@ -51,11 +51,18 @@ def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
     if plan.cni is Cni.CILIUM_CLUSTERMESH:
         yield from _allow("cilium-health", nodes, "tcp", 4240)
         yield from _allow("Cluster Mesh", nodes, "tcp", CLUSTER_MESH_NODE_PORT)
+    if plan.cni_settings.encryption is Encryption.WIREGUARD:
+        yield from _allow("WireGuard", nodes, "udp", plan.wireguard_port)
+    if plan.cni_settings.encryption is Encryption.IPSEC:
+        yield from _allow("IPsec", nodes, "50", ANY)
+    if plan.cni_settings.cross_subnet:
+        yield from _allow("pod traffic within the subnet", [*local, region.pod_cidr], "-1", ANY)
+    port = plan.cni_settings.tunnel_port
     vxlan = CILIUM_VXLAN_PORT if plan.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
     yield from {
         Encapsulation.IPIP: _allow("IP-in-IP", nodes, "4", ANY),
-        Encapsulation.VXLAN: _allow("VXLAN", nodes, "udp", vxlan),
-        Encapsulation.GENEVE: _allow("Geneve", nodes, "udp", GENEVE_PORT),
+        Encapsulation.VXLAN: _allow("VXLAN", nodes, "udp", port or vxlan),
+        Encapsulation.GENEVE: _allow("Geneve", nodes, "udp", port or GENEVE_PORT),
         # Unencapsulated traffic to pods passes the node's group, on any port.
         Encapsulation.NONE: _allow("pod traffic", [*nodes, *(each.pod_cidr for each in plan.regions)], "-1", ANY),
     }[plan.encapsulation]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
+from meshproof.concurrency import map_concurrently
 from meshproof.model.plan import Plan, RegionPlan
-from meshproof.provision.cloud.az import Az
+from meshproof.provision.cloud.az import PROCESSES, Az
 from meshproof.provision.cloud.tags import RUN_TAG
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.environment.sections.provider import AzureSettings
@@ -22,6 +24,7 @@ from meshproof.provision.infrastructure import (
     planned_nodes,
     public_keys,
     require_capacity,
+    require_public_administrator,
     require_quota,
 )
 from meshproof.provision.infrastructure.azure.template import NIC, NSG, PEERING, PUBLIC_IP, VM, VNET, ArmTemplate, Json
@@ -31,6 +34,13 @@ from meshproof.provision.steps import Step, StepRunner
 T = TypeVar("T")
 
 GROUP = "Microsoft.Resources/resourceGroups"
+_DELETE = {
+    VM: ("vm", "delete", "--yes"),
+    NIC: ("network", "nic", "delete"),
+    PUBLIC_IP: ("network", "public-ip", "delete"),
+}
+_SIZE_NEEDS = {"CpuArchitectureType": "x64", "PremiumIO": "True", "HyperVGenerations": "V2"}
+"""The capabilities of a VM size that the template's image and disk need."""
 
 
 @dataclass
@@ -54,7 +64,10 @@ class AzureInfrastructure:
         return self.runner.run([self._step("list resource groups", _groups)])[0]
 
     def preflight(self) -> None:
-        """Check the VM size and the vCPU quotas in every region."""
+        """Check the administrators' addresses, and the VM size and the vCPU quotas in every region."""
+        [account] = self.runner.run([self._step("verify account", lambda az: az("account", "show"))])
+        if account["environmentName"].startswith("Azure"):  # not an emulator
+            require_public_administrator(self.plan)
         self.runner.run(self._step("check quotas", partial(self._check, each), each.name) for each in self.plan.regions)
 
     def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
@@ -74,7 +87,7 @@ class AzureInfrastructure:
         }
 
     def down(self, run_id: str) -> None:
-        """Delete the run's group, unless it holds a resource that the run did not create."""
+        """Delete the run's group; or only its billed resources, if it holds foreign ones or cannot be deleted."""
         self.runner.run([self._step("delete resource group", partial(_delete, run_id))])
 
     def _step(self, name: str, action: Callable[[Az], T], scope: str = "", timeout: float = 1800) -> Step[T]:
@@ -83,6 +96,8 @@ class AzureInfrastructure:
     def _check(self, region: RegionPlan, az: Az) -> None:
         size = self._size(region, az)
         capabilities = {each["name"]: each["value"] for each in size["capabilities"]}
+        if lacking := [f"{key} {need}" for key, need in _SIZE_NEEDS.items() if need not in capabilities.get(key, need)]:
+            raise ProvisionError(f"{size['name']} is not supported; nothing was created", expected=", ".join(lacking))
         vcpus = int(capabilities["vCPUs"])
         require_capacity(self.plan, size["name"], vcpus=vcpus, memory=int(float(capabilities["MemoryGB"]) * GIB))
         for usage in az("vm", "list-usage", "--location", region.name):
@@ -145,19 +160,50 @@ def _delete(run_id: str, az: Az) -> None:
 
     for group in remaining():
         contents = az("resource", "list", "--resource-group", group, ignore="ResourceGroupNotFound") or []
-        if unmanaged := _unmanaged_ids(contents, run_id):
-            raise ProvisionError(
-                f"resource group {group} holds resources without this run's tags; nothing was deleted",
-                observed=", ".join(unmanaged),
-                remedy=f"move them to another group, or delete everything with `az group delete --name {group}`",
-            )
-        az("group", "delete", "--name", group, "--yes", ignore="ResourceGroupNotFound")
+        try:
+            if unmanaged := _unmanaged_ids(contents, run_id):
+                raise ProvisionError(
+                    f"resource group {group} is kept: it holds resources without this run's tags",
+                    observed=", ".join(unmanaged),
+                    remedy=f"move them to another group, or delete everything with `az group delete --name {group}`",
+                )
+            az("group", "delete", "--name", group, "--yes", ignore="ResourceGroupNotFound")
+        except ProvisionError as error:
+            error.what += f"; {_stop_billing([each for each in contents if _is_tagged(each, run_id)], az)}"
+            raise
     az.step.wait_for("the resource group to disappear", lambda: not remaining(), interval=20)
+
+
+def _stop_billing(resources: list[Json], az: Az) -> str:
+    """Delete the VMs with their disks, then NICs and public IPs; deallocate a VM that is locked. Return the outcome."""
+
+    def fails(*command: str) -> bool:
+        with suppress(ProvisionError):  # the step's log has the reason
+            az(*command)
+            return False
+        return True
+
+    def remove(kind: str, resource: str) -> str:
+        if not fails(*_DELETE[kind], "--ids", resource):
+            return ""
+        deallocated = kind == VM and not fails("vm", "deallocate", "--ids", resource)
+        return f"{'the disk of ' if deallocated else ''}{'/'.join(resource.split('/')[-2:])}"
+
+    left: list[str] = []
+    for kind in _DELETE:
+        ids = [each["id"] for each in resources if each["type"].lower() == kind.lower()]
+        outcomes = map_concurrently(partial(remove, kind), ids, limit=PROCESSES)
+        left += (outcome for _, outcome in outcomes if outcome and kind != NIC)
+    return f"STILL BILLED: {', '.join(left)}" if left else "its VMs, disks and public IP addresses are deleted"
+
+
+def _is_tagged(resource: Json, run_id: str) -> bool:
+    return (resource.get("tags") or {}).get(RUN_TAG) == run_id
 
 
 def _unmanaged_ids(contents: list[Json], run_id: str) -> list[str]:
     """Return the ids of untagged resources, except children of tagged ones such as a VM's disk and extensions."""
-    tagged = tuple(f"{each['id']}/".lower() for each in contents if (each.get("tags") or {}).get(RUN_TAG) == run_id)
+    tagged = tuple(f"{each['id']}/".lower() for each in contents if _is_tagged(each, run_id))
     return [
         each["id"]
         for each in contents

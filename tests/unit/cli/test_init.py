@@ -348,3 +348,33 @@ def test_certs_dir_enables_the_sql_checks(clusters, capsys):
     files = {"ca_file": "certs/ca.crt", "certificate": "certs/client.audit.crt", "key": "certs/client.audit.key"}
     assert (draft["tier"], draft["database"]["access"]) == ("secrets", {"user": "audit", **files})
     assert "scope" not in draft
+
+
+def third_by_bgp(cluster):
+    calico(cluster)
+    for number in {1, 2, 3} - {cluster.number}:
+        peer = {"peerIP": f"10.{number}.0.5", "asNumber": 65000 + number, "keepOriginalNextHop": True}
+        cluster.add("bgppeers", f"peer-{number}", spec=peer)
+
+
+def third_by_federation(cluster):
+    calico(cluster)
+    for number in {1, 2, 3} - {cluster.number}:
+        cluster.add("remoteclusterconfigurations", f"cluster-{number}")
+
+
+def third_by_cluster_mesh(cluster):
+    cilium_eni(cluster)
+    aliases = [{"ip": f"10.{n}.0.5", "hostnames": [f"c{n}.mesh.cilium.io"]} for n in {1, 2, 3} - {cluster.number}]
+    cluster.items("/api/v1/pods", "k8s-app=cilium")[0]["spec"]["hostAliases"] = aliases
+
+
+@pytest.mark.parametrize(
+    ("mesh", "third"),
+    [(third_by_bgp, "AS 65003"), (third_by_federation, "cluster-3"), (third_by_cluster_mesh, "c3.mesh.cilium.io")],
+)
+def test_reports_meshed_cluster_without_context(clusters, capsys, mesh, third):
+    for cluster in clusters:
+        mesh(cluster)
+    init(code=11)
+    assert f"{third}), but this file has 2 in all; pass --context" in capsys.readouterr().err

@@ -344,10 +344,17 @@ def test_timeout_kills_az_process_group(load_world, az, monkeypatch):
 @pytest.mark.parametrize("response", [[{"id": "/Tables/A"}], {"id": "/Tables/A"}, [{"id": "/Tables/A"}, None]])
 def test_reports_omitted_route_table(monkeypatch, response):
     vnets = [{"subnets": [{"routeTable": {"id": f"/tables/{name}"}} for name in "ab"]}]
-    output = {"vnet": vnets, "route-table": response}
+    output = {"route-table": response}
     monkeypatch.setattr(azure, "_run", lambda command: (0, json.dumps(output.get(command[2], [])), ""))
     with pytest.raises(ProvisionError, match=r"(?s)could not be read.*no result for /tables/b.*Reader role"):
-        azure.query_azure()
+        azure.route_tables(vnets)
+
+
+def test_ignores_route_table_of_unrelated_vnet(load_world, resources):
+    subnets = [{"id": "/other/s", "name": "s", "addressPrefix": "172.30.0.0/24", "routeTable": {"id": "/unreadable"}}]
+    space = {"addressPrefixes": ["172.30.0.0/16"]}
+    resources["vnet"].append({"id": "/other", "location": EAST, "addressSpace": space, "subnets": subnets})
+    assert not load_world().networks.gaps
 
 
 def test_reports_wrong_subscription(load_world, resources):

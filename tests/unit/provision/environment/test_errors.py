@@ -289,7 +289,7 @@ ERROR_CASES = [
     ErrorCase("neither certificate nor password", "    certificate: client.root.crt\n    key: client.root.key\n", "", "database.access.certificate", None, "either certificate and key"),
     ErrorCase("certificate without key", "    key: client.root.key\n", "", "database.access.key", None, "either certificate and key"),
     ErrorCase("certificate and password", "    key: client.root.key", "    key: client.root.key\n    password_file: pw" + HERE, "database.access.password_file", "FOLDER/pw", "either certificate and key"),
-    ErrorCase("password in the file", "    key: client.root.key", "    password: hunter2" + HERE, "database.access.password", "(hidden, 7 characters)", "credentials belong"),
+    ErrorCase("password in the file", "    key: client.root.key", "    password: hunter2" + HERE, "database.access.password", "(hidden, 7 characters)", "database.access.password_file"),
     ErrorCase("no such CA file", "ca_file: ca.crt", "ca_file: gone.crt" + HERE, "database.access.ca_file", "FOLDER/gone.crt", "the SQL client can read"),
     ErrorCase("database key that others may read", "key: client.root.key", "key: kubeconfig" + HERE, "database.access.key", "FOLDER/kubeconfig", "chmod 600"),
     ErrorCase("misspelt region of an address", "us-east-1: db-east", "us-esat-1: db-east", "database.access.addresses.us-esat-1", "us-esat-1", "us-east-1?"),
@@ -314,10 +314,10 @@ ERROR_CASES = [
     ErrorCase("nothing after a key", "name: prod", "name:" + HERE, "name", "(empty)", "lowercase letters"),
     ErrorCase("database as a list", "  namespaces:\n    us-east-1: crdb", "  namespaces: [crdb]" + HERE, "database.namespaces", "['crdb']", "key: value"),
     # Secrets
-    ErrorCase("password", "  image:", "  password: hunter2" + HERE + "\n  image:", "probes.password", "(hidden, 7 characters)", "kubeconfig"),
+    ErrorCase("password", "  image:", "  password: hunter2" + HERE + "\n  image:", "probes.password", "(hidden, 7 characters)", "probes.pull_secret"),
     ErrorCase("token", "profile:", "bearer_token: abcdefghij" + HERE + "\nprofile:", "bearer_token", "(hidden, 10 characters)", "kubeconfig"),
     ErrorCase("client key", "    context: us-east-2", "    client-key-data: TUlJ" + HERE + "\n    context: us-east-2", "regions[1].client-key-data", "(hidden, 4 characters)", "kubeconfig"),
-    ErrorCase("password in a URL", "python:3.12-slim", "https://me:hunter2@registry/x" + HERE, "probes.image", "(hidden, 29 characters)", "kubeconfig"),
+    ErrorCase("password in a URL", "python:3.12-slim", "https://me:hunter2@registry/x" + HERE, "probes.image", "(hidden, 29 characters)", "probes.pull_secret"),
     ErrorCase("AWS key", "profile: aws-calico", "profile: AKIAABCDEFGHIJKLMNOP" + HERE, "profile", "(hidden, 20 characters)", "kubeconfig"),
     ErrorCase("private key", "name: prod", 'name: "-----BEGIN EC PRIVATE KEY-----"' + HERE, "name", "(hidden, 30 characters)", "kubeconfig"),
     # YAML
@@ -332,7 +332,7 @@ ERROR_CASES = [
     ErrorCase("no such kubeconfig of a region", "    context: us-east-2", "    kubeconfig: gone" + HERE + "\n    context: us-east-2", "regions[1].kubeconfig", "FOLDER/gone", "a readable kubeconfig"),
     ErrorCase("kubeconfig is a folder", "kubeconfig: kubeconfig", "kubeconfig: ." + HERE, "kubeconfig", "FOLDER", "a readable kubeconfig"),
     ErrorCase("kubeconfig is something else", "kubeconfig: kubeconfig", "kubeconfig: bad.yaml" + HERE, "kubeconfig", "FOLDER/bad.yaml", "has no contexts"),
-    ErrorCase("missing context", "context: us-east-2", "context: us-esat-2" + HERE, "regions[1].context", "us-esat-2", "us-east-2? (available contexts: lost, prod-east,"),
+    ErrorCase("missing context", "context: us-east-2", "context: us-esat-2" + HERE, "regions[1].context", "us-esat-2", "us-east-2? (one of lost, prod-east,"),
     ErrorCase("context without cluster", "context: us-east-2", "context: lost" + HERE, "regions[1].context", "lost", "whose cluster has a server"),
     ErrorCase("certificate not verified", "context: us-east-2", "context: unverified" + HERE, "regions[1].context", "unverified", "certificate-authority-data"),
     ErrorCase("two regions, one API server", "context: us-east-2", "context: same-as-a" + HERE, "regions[1].context", "same-as-a (https://a.example:6443)", "a separate cluster"),
@@ -460,3 +460,23 @@ def test_detects_duplicates_in_other_spellings(old, new):
     regions = "".join(region.replace("N", n) + "service_cidr: 172.20.0.0/16}\n" for n in "12")
     with pytest.raises(EnvironmentFileError, match="is also used by r1"):
         plan_of("name: a\ncni: {kind: cilium-clustermesh}\nregions:\n" + regions.replace(old, new))
+
+
+def test_recognizes_kubeconfig_given_as_environment_file():
+    with pytest.raises(EnvironmentFileError, match=r"(?s)is a kubeconfig.*meshproof init --kubeconfig") as error:
+        plan_of(KUBECONFIG + "users: [{name: u, user: {token: hunter2}}]\n")
+    assert not {"rotate", "hunter2"} & set(str(error.value).split())
+
+
+def test_does_not_suggest_context_of_another_region(folder: Path) -> None:
+    (folder / "bad.yaml").write_text(VALID.replace("context: us-east-2", "context: us-west-1"))
+    with pytest.raises(EnvironmentFileError) as error:
+        load_environment(folder / "bad.yaml")
+    assert "us-east-1" not in error.value.problems[0].advice
+
+
+@pytest.mark.parametrize("written", ["NET-ROUTE-4", "net-route-04", "NET-ROUTE-0004"])
+def test_suggests_requirement_with_the_same_number(written: str) -> None:
+    waiver = f"waivers: [{{requirement: {written}, object: x, reason: x, owner: x, expiry: 2099-01-01}}]\n"
+    with pytest.raises(EnvironmentFileError, match="did you mean 'NET-ROUTE-004'"):
+        plan_of(VALID + waiver)

@@ -1,17 +1,25 @@
 """`meshproof plan` and the provider validation that needs no cloud. tests/clouds/ covers the rest."""
 
+from dataclasses import replace
+from ipaddress import IPv4Network
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import yaml
 
 from meshproof.cli.main import main
-from meshproof.model.plan import Encapsulation
+from meshproof.model.facts import SecurityRule
+from meshproof.model.plan import Encapsulation, Encryption
 from meshproof.provision.addons.stage import check_addons
 from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.infrastructure.aws import preflight
+from meshproof.provision.infrastructure.aws.security_group import ingress_rules
+from meshproof.provision.infrastructure.azure.stage import AzureInfrastructure
 from tests.topologies import vary
+from tests.unit.analysis.underlay.cloud_world import aws, violated
 
 SAMPLES = Path(__file__).resolve().parents[4] / "examples/environments"
 
@@ -44,6 +52,17 @@ def test_plans_samples(provider, line, capsys):
         ("aws", "ttl: 4h", "kubernetes_version: 1.30.9", "1.31 or later"),
         ("aws", "replicas: 3", "replicas: 5", "need a node each"),
         ("aws", "ipip", "vxlan", "add-on does not support"),
+        ("aws", "10.0.0.0/16", "10.4.0.0/15", "too large for a VPC"),
+        ("aws", "192.168.0.0/18", "169.254.0.0/18", "overlaps the reserved"),
+        ("aws", "172.20.0.0/16", "100.64.0.0/10", "at most a /12"),
+        ("aws", "cluster_id: 244.0.0.1", "route_reflectors: {nodes: [a, b]}", "will not exist"),
+        ("aws", "cluster_id: 244.0.0.1", "route_reflectors: {nodes: [us-east-1-node-1]}", "a single route reflector"),
+        ("aws", "cluster_id: 244.0.0.1", "node_local_dns: 169.254.20.10", "node_local_dns"),
+        ("aws", "encapsulation: ipip", "federation: true", "cni.federation"),
+        ("aws", "database, to: database, ports: [26257, ", "database, to: database, ports: [", "port 26257 between"),
+        ("aws", "dns:", "embedded_etcd: true\ndns:", "contradicts provider.distribution"),
+        ("azure", "  open_ports", "  path_mtu: 3900\n  open_ports", "at most 1500"),
+        ("azure", "ttl: 4h", "disk: 8Ti", "at most 4095Gi"),
         ("azure", "ttl: 4h", "disk: 20Gi", "at least 30Gi"),
         ("azure", "  subscription:", "  #", "az account list"),
         ("azure", "vxlan", "none", "creates no pod routes"),
@@ -83,3 +102,48 @@ def test_real_aws_requires_encapsulation(domain, monkeypatch):
     monkeypatch.setattr(preflight, "client", lambda *_: client)
     with pytest.raises(ProvisionError, match="VPC peering does not carry pod addresses"):
         preflight.check_region(SimpleNamespace(region="us-east-1"), plan, environment.provider)
+
+
+@pytest.mark.parametrize("source", ["198.51.100.20/32", "203.0.113.0/24", "192.168.1.7/32"])
+def test_real_cloud_requires_public_administrator(source, monkeypatch):
+    environment = load_environment(SAMPLES / "provision-aws.yaml", kubeconfigs=False)
+    plan = replace(environment, underlay=replace(environment.underlay, administrators=(IPv4Network(source),)))
+    client = SimpleNamespace(meta=SimpleNamespace(endpoint_url="https://ec2.us-east-1.amazonaws.com"))
+    monkeypatch.setattr(preflight, "client", lambda *_: client)
+    with pytest.raises(ProvisionError, match=r"underlay\.administrators has no public address"):
+        preflight.check_region(SimpleNamespace(region="us-east-1"), plan, environment.provider)
+    runner = SimpleNamespace(run=lambda steps: [{"environmentName": "AzureCloud"}])
+    with pytest.raises(ProvisionError, match=r"underlay\.administrators has no public address"):
+        AzureInfrastructure(plan, None, None, runner).preflight()
+
+
+def test_embedded_etcd_follows_the_distribution():
+    data = yaml.safe_load((SAMPLES / "provision-azure.yaml").read_text())
+    assert Environment.parse(data).plan().has_embedded_etcd
+    data["provider"]["distribution"] = "kubeadm"
+    assert not Environment.parse(data).plan().has_embedded_etcd
+
+
+@pytest.mark.parametrize(
+    "cni",
+    [
+        {"encapsulation": Encapsulation.IPIP},
+        {"encapsulation": Encapsulation.VXLAN, "tunnel_port": 4790},
+        {"encapsulation": Encapsulation.IPIP, "cross_subnet": True},
+        {"encryption": Encryption.WIREGUARD, "wireguard_port": 51000, "federation": True},
+    ],
+)
+def test_security_group_meets_the_requirements(cni):
+    world = replace(aws(), plan=vary(aws().plan, **cni))
+    numbers = {"tcp": 6, "udp": 17, "icmp": 1, "-1": None}
+
+    def observed(rule):
+        protocol = numbers[rule.protocol] if rule.protocol in numbers else int(rule.protocol)
+        detail = {1: "icmp", 6: "ports", 17: "ports"}.get(protocol)
+        details = {detail: (rule.first, rule.last)} if detail else {}
+        return SecurityRule(rule.description, True, protocol, (IPv4Network(rule.source),), **details)
+
+    for region in world.plan.regions:
+        rules = tuple(map(observed, ingress_rules(world.plan, region)))
+        world = world.rules(region.name, lambda _, rules=rules: rules)
+    assert violated(world) == set()

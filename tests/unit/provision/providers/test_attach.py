@@ -143,7 +143,7 @@ def attach(tmp_path: Path) -> Iterator[Attach]:
             trust: dict[str, str] | None = None,
             **settings: object,
         ) -> Fleet:
-            cni = template.cni.kind
+            cni = template.cni
             regions = [region.name for region in template.regions]
             servers = {
                 region: stack.enter_context(
