@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from meshproof.model.plan import CLUSTER_DOMAIN, RegionPlan
 
@@ -66,7 +65,6 @@ class ClusterSpec:
             caller must route these CIDRs to the nodes.
         no_snat: with `native_routing`, the destinations that see pod addresses; traffic to all others is masqueraded.
         pod_mtu: with `native_routing`, the MTU of pod interfaces in bytes.
-        api_server: the URL to write into the kubeconfig; None for port 6443 of the first host's `address`.
     """
 
     name: str
@@ -81,7 +79,6 @@ class ClusterSpec:
     native_routing: bool = False
     no_snat: tuple[IPv4Network, ...] = ()
     pod_mtu: int = 1500
-    api_server: str | None = None
 
     def node_cidr(self, index: int) -> IPv4Network:
         """Return the `spec.podCIDR` of `hosts[index]`. Raises IndexError if `pod_cidr` is too small."""
@@ -99,13 +96,13 @@ class ClusterSpec:
 
     @property
     def server(self) -> str:
-        """`api_server`, or its default."""
-        return self.api_server or f"https://{self.hosts[0].address}:6443"
+        """The URL to write into the kubeconfig."""
+        return f"https://{self.hosts[0].address}:6443"
 
     @property
     def api_server_sans(self) -> list[str]:
         """The names that the API server's certificate needs besides its defaults; loopback is for SSH tunnels."""
-        return sorted({"127.0.0.1", self.hosts[0].address, urlsplit(self.server).hostname or "127.0.0.1"})
+        return sorted({"127.0.0.1", self.hosts[0].address})
 
 
 def node_names(region: RegionPlan) -> list[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-import shutil
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -19,7 +18,7 @@ from meshproof.provision.addons.stage import (
     required_tools,
     with_database_access,
 )
-from meshproof.provision.bootstrap.cluster import bootstrap, validate
+from meshproof.provision.bootstrap.cluster import bootstrap
 from meshproof.provision.cluster_spec import ClusterSpec, Host
 from meshproof.provision.environment.sections.provider import (
     AttachSettings,
@@ -29,12 +28,12 @@ from meshproof.provision.environment.sections.provider import (
     SshSettings,
 )
 from meshproof.provision.errors import CompoundError, ProvisionError
-from meshproof.provision.infrastructure import Infrastructure, ManagedResource, planned_nodes
+from meshproof.provision.infrastructure import Infrastructure, ManagedResource
 from meshproof.provision.infrastructure.cost import require_budget
 from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
 from meshproof.provision.outages.journal import JOURNAL_FILE, Journal
 from meshproof.provision.provider import STAGES
-from meshproof.provision.steps import StepRunner
+from meshproof.provision.steps import StepRunner, require_tools
 
 if TYPE_CHECKING:
     from meshproof.provision.environment.model import Environment
@@ -77,13 +76,13 @@ class Pipeline:
                 observed=self._location(),
                 remedy=f"run `down` with the previous file, or delete {self.state.path} if its resources are gone",
             )
-        _require_tools(self.infrastructure.tools)
+        require_tools(self.infrastructure.tools)
         return [each for each in self.infrastructure.resources() if each.environment == self.environment.name]
 
     def begin(self, *, keep: bool, until: str = ADDONS) -> ProvisioningRun:
         """Return the run that exists, or pass the preflight checks and record a new one. Creates no resource."""
         stage_tools = {INFRASTRUCTURE: (), BOOTSTRAP: ("ssh",), ADDONS: ("ssh", *required_tools(self.environment))}
-        _require_tools((*self.infrastructure.tools, *stage_tools[until]))
+        require_tools((*self.infrastructure.tools, *stage_tools[until]))
         if until == ADDONS:
             check_addons(self.environment)
             check_node_counts(self.environment)
@@ -98,7 +97,9 @@ class Pipeline:
         if run and existing:
             self._require_resumable(run, existing)
             return self.state.write_run(replace(run, keep=run.keep or keep))
-        self._preflight()
+        if isinstance(self.settings, CloudSettings):
+            require_budget(self.settings, self.node_count)
+        self.infrastructure.preflight()
         self.state.clear()
         # A killed run's first resource may not be listed yet.
         run_id = run.id if run and not run.ready else secrets.token_hex(4)
@@ -134,7 +135,7 @@ class Pipeline:
 
     def reap(self, now: datetime, *, dry_run: bool = False) -> list[ManagedResource]:
         """Delete the runs, of any environment, whose resources have all expired, and return those resources."""
-        _require_tools(self.infrastructure.tools)
+        require_tools(self.infrastructure.tools)
         existing = self.infrastructure.resources()
         current = {each.run for each in existing if not each.expired(now)}
         expired = [each for each in existing if each.run not in current]
@@ -165,17 +166,6 @@ class Pipeline:
 
         assert self.environment.ssh, "check_provider requires it"
         return SshInfrastructure(self.plan.name, self.settings, self.environment.ssh, self.state, self.runner)
-
-    def _preflight(self) -> None:
-        if isinstance(self.settings, CloudSettings):
-            require_budget(self.settings, self.node_count)
-            hosts = {
-                region.name: tuple(Host(name, "", address) for name, address in planned_nodes(region).items())
-                for region in self.plan.regions
-            }
-            for cluster in self._clusters(hosts):
-                validate(cluster)
-        self.infrastructure.preflight()
 
     def _require_resumable(self, run: ProvisioningRun, existing: list[ManagedResource]) -> None:
         if run.layout != self._layout():
@@ -229,11 +219,3 @@ class Pipeline:
         ]
         fixed = (regions, self.plan.cni.value, self.settings.distribution.value, self.settings.kubernetes_version)
         return hashlib.sha256(repr(fixed).encode()).hexdigest()
-
-
-def _require_tools(tools: Iterable[str]) -> None:
-    if missing := [tool for tool in dict.fromkeys(tools) if not shutil.which(tool)]:
-        raise ProvisionError(
-            f"{', '.join(missing)} not found on the PATH; nothing was changed",
-            remedy='install the prerequisites that "Provision clusters" in the manual lists',
-        )

@@ -81,14 +81,9 @@ class Provider(Protocol):
 
 
 def provider_for(environment: Environment) -> Provider:
-    """Instantiate the environment's provider. Raises `ProvisionError` if it is unknown or not installed."""
+    """Instantiate the environment's provider. Raises `ProvisionError` if its extra is not installed."""
     kind = environment.provider.kind
-    try:
-        module, _, name = PROVIDERS[kind].partition(":")
-    except KeyError:
-        raise ProvisionError(
-            f"no provider {kind!r}{did_you_mean(kind, PROVIDERS)}", expected=f"one of {', '.join(PROVIDERS)}"
-        ) from None
+    module, _, name = PROVIDERS[kind].partition(":")
     if kind == LAB:
         require_extra(LAB)
     return cast(Provider, getattr(import_module(module), name)())

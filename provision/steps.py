@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -242,3 +243,12 @@ class StepRunner:
             raise failure from error
         context.log(f"done in {time.monotonic() - context.started:.1f} s")
         return result
+
+
+def require_tools(tools: Iterable[str]) -> None:
+    """Raise `ProvisionError` unless the programs are on the PATH."""
+    if missing := [tool for tool in dict.fromkeys(tools) if not shutil.which(tool)]:
+        raise ProvisionError(
+            f"{', '.join(missing)} not found on the PATH; nothing was changed",
+            remedy='install the prerequisites that "Provision clusters" in the manual lists',
+        )

@@ -301,7 +301,7 @@ def _cni_name(cni: Cni) -> str:
     return cni.value.partition("-")[0]
 
 
-# The file format. Not pydantic models: `analysis` may not import pydantic.
+# The file format.
 _Parsers = Mapping[str, Callable[[Any], object]]
 _text = partial(_typed, str)
 _INDEX: _Parsers = {

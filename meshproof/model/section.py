@@ -62,7 +62,7 @@ class Section:
 
 def keys(section: Any) -> dict[str, Field[Any]]:
     """Return a section's fields by their names in the file."""
-    return {each.metadata["alias"] or each.name: each for each in fields(section) if "description" in each.metadata}
+    return {each.metadata.get("alias") or each.name: each for each in fields(section) if "exclude" not in each.metadata}
 
 
 @cache

@@ -145,7 +145,8 @@ def _parse_source_cidr(value: Any) -> IPv4Network:
     return network
 
 
-def _parse_port_range(value: Any) -> tuple[int, int]:
+def parse_port_range(value: Any) -> tuple[int, int]:
+    """Parse a port or a range of ports to (first, last)."""
     advice = f"a port from 1 to {LAST_PORT}, like 22, or a range of them, like 30000-32767"
     if isinstance(value, tuple | list) and [type(port) for port in value] == [int, int]:
         first, last = value
@@ -359,7 +360,7 @@ Soak = Annotated[timedelta, Notation(_parse_soak, serialize_duration, _DURATION_
 FilePath = Annotated[Path, _InFolder()]
 SourceCidr = Annotated[IPv4Network, Notation(_parse_source_cidr)]
 _PORT_RANGE_SCHEMA = {"type": ["integer", "string"], "minimum": 1, "maximum": LAST_PORT, "pattern": _PORT_RANGE}
-PortRange = Annotated[tuple[int, int], Notation(_parse_port_range, serialize_port_range, _PORT_RANGE_SCHEMA)]
+PortRange = Annotated[tuple[int, int], Notation(parse_port_range, serialize_port_range, _PORT_RANGE_SCHEMA)]
 # Both are written as plain numbers, so that a replay reads them without importing the kubernetes package.
 Cpu = Annotated[int, Notation(_parse_cpu, lambda millis: millis / 1000, {"type": ["number", "string"]})]
 Memory = Annotated[int, Notation(_parse_memory, schema={"type": ["integer", "string"]})]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -22,7 +21,7 @@ from meshproof.provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERT
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.addons import Addon
 from meshproof.provision.errors import ProvisionError
-from meshproof.provision.steps import Step, StepContext, StepRunner
+from meshproof.provision.steps import Step, StepContext, StepRunner, require_tools
 
 T = TypeVar("T")
 
@@ -105,10 +104,7 @@ def install_addons(
         ProvisionError: a tool is missing, the design is unsupported or does not fit the nodes, or a step failed.
     """
     check_addons(environment)
-    if missing := [tool for tool in required_tools(environment) if not shutil.which(tool)]:
-        raise ProvisionError(
-            f"not found on PATH: {', '.join(missing)}", remedy='install it; see "Add-ons" in the manual'
-        )
+    require_tools(required_tools(environment))
     plan, selected = environment.plan(), selected_addons(environment)
     handles = {handle.region: handle for handle in clusters}
     installation = Installation(

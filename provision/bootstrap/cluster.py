@@ -42,10 +42,8 @@ def bootstrap(
         each cluster's admin kubeconfig (mode 0600, one context named like the cluster), by cluster name.
 
     Raises:
-        ProvisionError: a cluster is invalid, or a step failed.
+        ProvisionError: a step failed.
     """
-    for cluster in clusters:
-        validate(cluster)
     runner = StepRunner(folder / "logs", progress)
     remotes = {
         cluster: [RemoteHost.of(host, folder / "host-keys" / f"{cluster.name}.{host.name}") for host in cluster.hosts]
@@ -59,27 +57,6 @@ def bootstrap(
     }
     runner.run(step for each in clusters for step in _cluster_steps(each, builders[each], remotes[each]))
     return {each.name: _write_kubeconfig(folder, each, builder.kubeconfig) for each, builder in builders.items()}
-
-
-def validate(cluster: ClusterSpec) -> None:
-    """Raise ProvisionError for a cluster that cannot be built."""
-    hosts = cluster.hosts
-    if not 0 < len(hosts) == len({host.name for host in hosts}) == len({host.private_address for host in hosts}):
-        raise ProvisionError("a cluster needs hosts with distinct names and private addresses", where=cluster.name)
-    if len(hosts) << (32 - cluster.node_prefix) > cluster.pod_cidr.num_addresses:
-        raise ProvisionError(
-            "the pod CIDR is too small",
-            where=cluster.name,
-            expected=f"at least {len(hosts)} /{cluster.node_prefix} blocks",
-            observed=str(cluster.pod_cidr),
-        )
-    if cluster.distribution is Distribution.KUBEADM and cluster.cluster_dns != cluster.service_cidr[10]:
-        raise ProvisionError(
-            "kubeadm gives kube-dns the tenth address of the service CIDR",
-            where=f"{cluster.name}: dns_address",
-            expected=str(cluster.service_cidr[10]),
-            observed=str(cluster.dns_address),
-        )
 
 
 def _check_steps(cluster: ClusterSpec, remote: RemoteHost, ssh_timeout: float) -> Iterator[Step[None]]:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-import signal
-import subprocess
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 from meshproof.concurrency import map_concurrently
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.steps import StepContext, StepTimeoutError
 
 LISTABLE_KINDS = ("vnet", "nsg", "nic", "public-ip")
 """Resource types that az lists for an entire subscription. Route tables are fetched by id."""
@@ -62,18 +61,11 @@ def _query(kind: str, *arguments: str) -> list[Any]:
     where = f"az network {kind} {arguments[0]}"
     try:
         code, stdout, stderr = _run(["az", "network", kind, *arguments, "--output", "json", "--only-show-errors"])
-    except OSError as error:
-        raise ProvisionError(
-            f"az cannot be run: {error.strerror}",
-            where=where,
-            remedy="install the Azure CLI, or generate a file for underlay.cloud_facts on another machine",
-        ) from None
-    except subprocess.TimeoutExpired:
-        raise ProvisionError(
-            f"no response from Azure within {COMMAND_TIMEOUT.total_seconds():.0f} s",
-            where=where,
-            cause="no connectivity",
-        ) from None
+    except StepTimeoutError as error:
+        raise ProvisionError("no response from Azure", where=where, observed=error.what) from None
+    except ProvisionError as error:
+        error.remedy = "install the Azure CLI, or generate a file for underlay.cloud_facts on another machine"
+        raise
     if code and "az login" in stderr:
         raise ProvisionError("az is not logged in", where=where, observed=stderr, remedy="run `az login`")
     if code:
@@ -93,20 +85,7 @@ def _query(kind: str, *arguments: str) -> list[Any]:
 
 
 def _run(command: list[str]) -> tuple[int, str, str]:
-    """Return exit code, stdout and stderr. az is a wrapper script, so a timeout kills its process group."""
-    with subprocess.Popen(
-        command,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=os.environ | {"AZURE_CORE_DISABLE_CONCURRENT_IDS": "true"},  # see `Az.for_each`
-        text=True,
-        start_new_session=True,
-    ) as process:
-        try:
-            stdout, stderr = process.communicate(timeout=COMMAND_TIMEOUT.total_seconds())
-        except BaseException:
-            with suppress(ProcessLookupError, PermissionError):  # macOS: EPERM if only zombies are left
-                os.killpg(process.pid, signal.SIGKILL)
-            raise
-    return process.returncode, stdout, stderr.strip()
+    """Return exit code, stdout and stderr. For the variable, see `Az.for_each`."""
+    step = StepContext(Path(os.devnull), COMMAND_TIMEOUT.total_seconds())
+    result = step.run(command, env={"AZURE_CORE_DISABLE_CONCURRENT_IDS": "true"}, check=False, log_stdout=False)
+    return result.returncode, result.stdout, result.stderr.strip()

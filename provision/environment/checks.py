@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from meshproof.kube.config import Kubeconfig, read_kubeconfig
 from meshproof.kube.errors import KubeconfigError
-from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
+from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps, parse_ipv4
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import (
     CLOUDS,
@@ -30,10 +30,10 @@ from meshproof.provision.environment.cni_checks import check_cni
 from meshproof.provision.environment.database_checks import check_database
 from meshproof.provision.environment.errors import Location, Problem, one_of
 from meshproof.provision.environment.gate_checks import check_gate
-from meshproof.provision.environment.ipv6_checks import check_ipv6
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.policy_checks import check_policy
 from meshproof.provision.environment.provider_checks import check_provider
+from meshproof.provision.environment.sections.provider import AwsSettings, SshSettings
 
 RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)
@@ -61,7 +61,7 @@ def check_plan(environment: Environment) -> Iterator[Problem]:
     yield from _check_duplicates(environment)
     yield from _check_clusterset(environment)
     yield from _check_overlaps(environment)
-    yield from check_ipv6(environment)
+    yield from _check_ipv6(environment)
     yield from _check_region_references(environment)
     yield from _check_external_hosts(environment)
     yield from check_database(environment)
@@ -290,6 +290,22 @@ def _check_clusterset(environment: Environment) -> Iterator[Problem]:
             yield Problem(("regions", index, "clusterset_id"), problem, "a different ID in every region, or none")
 
 
+def _check_ipv6(environment: Environment) -> Iterator[Problem]:
+    """Verify that all regions or none have an IPv6 pod CIDR, and that the CIDRs are disjoint."""
+    regions = environment.regions
+    declared = [region.name for region in regions if region.ipv6_pod_cidr]
+    for index, region in enumerate(regions if declared else ()):
+        at, cidr = ("regions", index, "ipv6_pod_cidr"), region.ipv6_pod_cidr
+        if cidr is None:
+            yield Problem(at, f"is missing, but {declared[0]} has one", "an IPv6 pod CIDR in every region or in none")
+            continue
+        if environment.provider.kind != "attach":
+            yield Problem(at, "needs existing clusters: provisioning is IPv4 only", "provider.kind attach", str(cidr))
+        for other in regions[:index]:
+            if other.ipv6_pod_cidr and cidr.overlaps(other.ipv6_pod_cidr):
+                yield Problem(at, f"overlaps {other.ipv6_pod_cidr} of {other.name}", "a distinct CIDR", str(cidr))
+
+
 def _check_blocks(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
     size, pods = region.block_size, max(region.pod_cidrs, key=lambda cidr: cidr.prefixlen)
     chosen = size not in (DEFAULT_BLOCK_SIZE[environment.cni], ADDRESS_BITS)
@@ -320,7 +336,7 @@ def _check_mesh_identity(environment: Environment, region: RegionPlan, at: Locat
                 "a private ASN: 64512 to 65534, or 4200000000 to 4294967294",
                 str(region.as_number),
             )
-        if region.cluster_id is not None and not _is_dotted_quad(region.cluster_id):
+        if region.cluster_id is not None and parse_ipv4(region.cluster_id) is None:
             yield Problem(
                 (*at, "cluster_id"),
                 "is not a route reflector cluster id",
@@ -338,11 +354,6 @@ def _check_mesh_identity(environment: Environment, region: RegionPlan, at: Locat
         yield Problem((*at, "cluster_id"), "is missing", "the Cluster Mesh id, like cluster_id: 1")
     elif not region.cluster_id.isdecimal() or int(region.cluster_id) not in CILIUM_CLUSTER_IDS:
         yield Problem((*at, "cluster_id"), "is not a Cilium cluster id", "a number from 1 to 511", region.cluster_id)
-
-
-def _is_dotted_quad(text: str) -> bool:
-    parts = text.split(".")
-    return len(parts) == 4 and all(part.isdecimal() and int(part) <= 255 for part in parts)
 
 
 def _check_reflectors(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
@@ -448,6 +459,14 @@ def _check_region_references(environment: Environment) -> Iterator[Problem]:
             (("policy", "allow", index, "regions", position), name)
             for index, flow in enumerate(environment.policy.all_flows)
             for position, name in enumerate(flow.regions)
+        ]
+    if isinstance(provider := environment.provider, AwsSettings):
+        references += [
+            (("provider", key, name), name) for key in ("zones", "images") for name in getattr(provider, key)
+        ]
+    if isinstance(provider, SshSettings):
+        references += [
+            (("provider", "hosts", index, "region"), host.region) for index, host in enumerate(provider.hosts)
         ]
     for location, name in references:
         if name not in known:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, is_dataclass
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
@@ -19,6 +19,7 @@ Location = tuple[str | int, ...]
 """Keys and indexes from the document root to a value: ("regions", 1, "pod_cidr")."""
 
 MAX_VALUE_LENGTH = 80
+GUIDE = '"Environment file" in the manual'
 
 
 @dataclass(frozen=True)
@@ -68,9 +69,7 @@ class EnvironmentFileError(ProvisionError):
         guide: the reference page for the file's keys.
     """
 
-    def __init__(
-        self, path: Path, problems: Iterable[Problem], *, guide: str = '"Environment file" in the manual'
-    ) -> None:
+    def __init__(self, path: Path, problems: Iterable[Problem], *, guide: str = GUIDE) -> None:
         self.path = path
         self.guide = guide
         self.problems = tuple(sorted(problems, key=lambda problem: problem.line))
@@ -124,8 +123,8 @@ def _describe(error: ErrorDetails, location: Location, model: type[Section]) -> 
             return _unknown_key(str(location[-1]), list(keys(_model_at(model, location[:-1]))))
         case "missing":
             about = keys(_model_at(model, location[:-1]))[str(location[-1])].metadata
-            sample = f", like {location[-1]}: {about['examples'][0]}" if about["examples"] else ""
-            return "is missing", about["description"] + sample
+            sample = f", like {location[-1]}: {about['examples'][0]}" if about.get("examples") else ""
+            return "is missing", about.get("description", "a value") + sample
         case "enum" | "literal_error":
             return _not_one_of(error["input"], context["expected"].replace("'", "").replace(" or ", ", ").split(", "))
         case "union_tag_not_found":
@@ -151,9 +150,7 @@ def _unknown_key(key: str, known: Sequence[str]) -> tuple[str, str]:
 
 
 def _not_one_of(value: Any, known: Sequence[str]) -> tuple[str, str]:
-    suggestion = closest_match(str(value), known)
-    choice = f"one of {', '.join(known)}" if len(known) > 1 else known[0]
-    return "is not a known choice", f"{suggestion}? ({choice})" if suggestion and len(known) > 1 else choice
+    return "is not a known choice", one_of(str(value), known) if len(known) > 1 else known[0]
 
 
 def _without_tags(location: Location) -> Location:
@@ -175,8 +172,8 @@ def _tags(model: type[Section]) -> tuple[str, ...]:
     return get_args(get_type_hints(model).get("kind"))
 
 
-def _models_in(annotation: Any) -> list[type[Section]]:
+def _models_in(annotation: Any) -> list[Any]:
     """Return the models nested in a type annotation, outermost first."""
-    if isinstance(annotation, type) and issubclass(annotation, Section):
+    if isinstance(annotation, type) and is_dataclass(annotation):
         return [annotation]
     return [model for part in get_args(annotation) for model in _models_in(part)]

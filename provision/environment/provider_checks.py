@@ -7,12 +7,11 @@ from ipaddress import IPv4Network
 
 from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import Encapsulation
+from meshproof.model.plan import DNS_HOST, Encapsulation
 from meshproof.provision.cluster_spec import FIRST_NODE, Distribution, node_names
 from meshproof.provision.environment.errors import Location, Problem, one_of
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.provider import (
-    AwsSettings,
     CloudSettings,
     ProvisionedSettings,
     SshSettings,
@@ -40,10 +39,6 @@ def check_provider(environment: Environment) -> Iterator[Problem]:
         yield from _check_distribution(environment, provider)
     if isinstance(provider, CloudSettings):
         yield from _check_cloud(environment, provider)
-    if isinstance(provider, AwsSettings):
-        for key in ("zones", "images"):
-            for name in getattr(provider, key):
-                yield from _check_region(environment, ("provider", key, name), name)
     if isinstance(provider, SshSettings):
         yield from _check_hosts(environment, provider)
 
@@ -85,6 +80,9 @@ def _check_distribution(environment: Environment, provider: ProvisionedSettings)
         if region.block_size - region.pod_cidrs[0].prefixlen > 16:
             what = "has more blocks than kube-controller-manager accepts"
             yield Problem(("regions", index, "pod_cidr"), what, f"at most a /{region.block_size - 16}")
+        if provider.distribution is Distribution.KUBEADM and region.dns_address != region.service_cidr[0] + DNS_HOST:
+            what = "differs from the tenth address of service_cidr, which kubeadm uses"
+            yield Problem(("regions", index, "dns_address"), what, "no dns_address", str(region.dns_address))
         listed = provider.hosts if isinstance(provider, SshSettings) else ()
         names = [host.name for host in listed if host.region == region.name] or node_names(region)
         for name in (each for each in region.route_reflector_nodes if each not in names):
@@ -135,7 +133,6 @@ def _check_hosts(environment: Environment, provider: SshSettings) -> Iterator[Pr
     subnets = {region.name: region.node_cidrs for region in environment.regions}
     for index, host in enumerate(provider.hosts):
         at: Location = ("provider", "hosts", index)
-        yield from _check_region(environment, (*at, "region"), host.region)
         if (subnet := subnets.get(host.region)) and not covers(subnet, host.private_address):
             yield Problem(
                 (*at, "private_address"), "is outside node_cidr", f"in {format_list(subnet)}", str(host.private_address)
@@ -148,8 +145,3 @@ def _check_hosts(environment: Environment, provider: SshSettings) -> Iterator[Pr
         if (host_count := sum(host.region == region.name for host in provider.hosts)) != region.node_count:
             at = ("regions", index, "node_count")
             yield Problem(at, "differs from provider.hosts", f"{host_count}, or other hosts", str(region.node_count))
-
-
-def _check_region(environment: Environment, at: Location, name: str) -> Iterator[Problem]:
-    if name not in (known := [region.name for region in environment.regions]):
-        yield Problem(at, "is not a region of this file", one_of(name, known), name)

@@ -124,7 +124,7 @@ class AttachProvider:
             except ProvisionError as error:
                 reason = str(error)
         elif fleet.cloud_facts:
-            from meshproof.provision.environment.cloud_facts import read_cloud_file
+            from meshproof.provision.environment.file import read_cloud_file
 
             return read_cloud_file(Path(fleet.cloud_facts), names)
         return CloudNetworks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))

@@ -78,21 +78,6 @@ def test_no_host_is_changed_if_one_fails_its_check(calls, tmp_path):
     assert {function for _, function, _ in calls} == {"host:check"}
 
 
-@pytest.mark.parametrize(
-    ("change", "message"),
-    [
-        ({"hosts": ()}, "needs hosts"),
-        ({"hosts": HOSTS[:1] * 2}, "distinct"),
-        ({"node_prefix": 17}, "too small"),
-        ({"dns_address": IPv4Address("10.43.0.53")}, "tenth address"),
-    ],
-)
-def test_rejects_invalid_cluster_before_connecting(calls, tmp_path, change, message):
-    with pytest.raises(ProvisionError, match=message):
-        bootstrap([replace(CLUSTER, **change)], tmp_path, NoProgress())
-    assert not calls
-
-
 def test_a_machine_image_extends_the_kubeadm_configuration():
     overrides = "ClusterConfiguration: {controllerManager: {extraArgs: [{name: v, value: '2'}]}}"
     _, cluster, kubelet = yaml.safe_load_all(init_configuration(CLUSTER, "systemd", overrides))

@@ -151,9 +151,9 @@ def world_of(lab: LabTopology) -> CloudWorld:
                     region.name,
                     peering_name(lab, region.name, other.name),
                     other.name,
-                    cidrs[other.name],
                     True,
                     state,
+                    cidrs[other.name],
                     peering_option,
                     peering_option,
                 )

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, fields, replace
 
 import pytest
-from pydantic import TypeAdapter
 
 from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
 from meshproof.analysis.underlay.subnets import scope_to_nodes
@@ -575,8 +574,3 @@ def test_node_groups_do_not_cover_load_balancers(balancers, outcome):
     )
     world = replace(world, inventory=replace(world.inventory, services=services))
     assert verdicts(world)["NET-UNDR-011"].outcome is outcome
-
-
-@pytest.mark.parametrize("spelling", ["blackhole", "nowhere"])
-def test_accepts_both_spellings_of_blackhole_target(spelling: str) -> None:
-    assert TypeAdapter(RouteTarget).validate_python(spelling) is RouteTarget.BLACKHOLE

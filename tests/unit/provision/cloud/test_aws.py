@@ -14,7 +14,7 @@ from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.verdict import Outcome
 from meshproof.provision.cloud.aws import query_aws
 from meshproof.provision.cloud.aws_facts import parse_networks
-from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.file import read_cloud_file
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.provider import AttachSettings
 from meshproof.provision.errors import ProvisionError

@@ -10,7 +10,7 @@ import pytest
 
 from meshproof.cli.main import main
 from meshproof.model.verdict import Outcome
-from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.file import read_cloud_file
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.provider import AttachSettings
 from tests.topologies import aws_calico

@@ -12,7 +12,7 @@ from moto import mock_aws
 from meshproof.model.facts import Inventory, Node
 from meshproof.provision.cloud.aws import query_aws
 from meshproof.provision.cloud.aws_facts import parse_networks
-from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.file import read_cloud_file
 from meshproof.storage.serialization import to_json
 from tests.cases.harness import judge, plan_of
 

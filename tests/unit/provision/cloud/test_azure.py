@@ -14,7 +14,7 @@ from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.plan import UnderlayPlan
 from meshproof.model.verdict import Outcome
 from meshproof.provision.cloud import azure
-from meshproof.provision.environment.cloud_facts import read_cloud_file
+from meshproof.provision.environment.file import read_cloud_file
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.providers.attach import AttachProvider
@@ -386,7 +386,7 @@ def test_command_reports_missing_az(run_cli, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     code, _, err = run_cli()
     assert code == 4
-    assert "az cannot be run: No such file or directory" in err
+    assert "cannot run az: No such file or directory" in err
     assert "install the Azure CLI" in err
 
 

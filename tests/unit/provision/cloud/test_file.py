@@ -9,8 +9,8 @@ import pytest
 
 from meshproof.model.facts import CloudNetworks
 from meshproof.model.verdict import Outcome
-from meshproof.provision.environment.cloud_facts import read_cloud_file
 from meshproof.provision.environment.errors import EnvironmentFileError
+from meshproof.provision.environment.file import read_cloud_file
 from meshproof.storage.serialization import from_json
 from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of

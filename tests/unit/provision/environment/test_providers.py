@@ -60,6 +60,8 @@ def test_plans_samples(provider, line, capsys):
         ("aws", "cluster_id: 244.0.0.1", "node_local_dns: 169.254.20.10", "node_local_dns"),
         ("aws", "encapsulation: ipip", "federation: true", "cni.federation"),
         ("aws", "database, to: database, ports: [26257, ", "database, to: database, ports: [", "port 26257 between"),
+        ("aws", "cluster_id: 244.0.0.1", "dns_address: 172.20.0.53", "which kubeadm uses"),
+        ("aws", "192.168.0.0/18", "192.168.0.0/25", "leaves 2 blocks for 4 nodes"),
         ("aws", "dns:", "embedded_etcd: true\ndns:", "contradicts provider.distribution"),
         ("azure", "  open_ports", "  path_mtu: 3900\n  open_ports", "at most 1500"),
         ("azure", "ttl: 4h", "disk: 8Ti", "at most 4095Gi"),
