@@ -267,7 +267,7 @@ ERROR_CASES = [
     ErrorCase("no such key file", "user: ubuntu", "user: ubuntu\n  identity_file: gone" + HERE, "ssh.identity_file", "FOLDER/gone", "ssh can read"),
     ErrorCase("key file that others may read", "user: ubuntu", "user: ubuntu\n  identity_file: kubeconfig" + HERE, "ssh.identity_file", "FOLDER/kubeconfig", "chmod 600"),
     ErrorCase("host keys in a folder", "user: ubuntu", "user: ubuntu\n  known_hosts: ." + HERE, "ssh.known_hosts", "FOLDER", "ssh can read"),
-    ErrorCase("passphrase", "user: ubuntu", "user: ubuntu\n  passphrase: hunter2" + HERE, "ssh.passphrase", "(hidden, 7 characters)", "kubeconfig"),
+    ErrorCase("passphrase", "user: ubuntu", "user: ubuntu\n  passphrase: hunter2" + HERE, "ssh.passphrase", "(hidden, 7 characters)", "ssh.identity_file"),
     ErrorCase("no such file of cloud facts", "cloud: aws", "cloud: aws\n  cloud_facts: gone" + HERE, "underlay.cloud_facts", "FOLDER/gone", "the verifier can read"),
     ErrorCase("cloud facts of another cloud", "cloud: aws", "cloud: aws\n  cloud_facts: azure" + HERE, "underlay.cloud_facts", "azure", "aws"),
     ErrorCase("cloud facts of a lab", "cloud: aws", "cloud: aws\n  cloud_facts: cloud.yaml" + HERE, "underlay.cloud_facts", None, "the lab provides them", ONLY_CLOUD),
