@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import gc
-import json
 from collections.abc import Iterable
 from concurrent.futures import CancelledError
 from contextlib import AbstractContextManager, suppress
@@ -18,8 +17,7 @@ from meshproof.gathering.source import Source
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Fleet
 from meshproof.probes.observers.observer import families, predecessors
-from meshproof.storage.facts import GATHERING, facts_file, read_facts, write_facts
-from meshproof.storage.files import write_json
+from meshproof.storage.facts import GATHERING, facts_file, read_facts, read_failure, write_facts, write_failure
 from meshproof.storage.locks import lock_file
 from meshproof.storage.run_folder import Run
 
@@ -52,7 +50,7 @@ class FactCache:
                     self.gather(family)
             if family not in self._loaded:
                 if not path.exists():
-                    raise RequirementInconclusive(json.loads(failure.read_text(encoding="utf-8")))
+                    raise read_failure(failure)
                 self._loaded[family] = read_facts(path, families()[family].kind)
                 gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
         return self._loaded[family]
@@ -85,7 +83,7 @@ class FactCache:
         except Exception as error:
             self._raise_if_cancelled()
             prefix = "" if isinstance(error, RequirementInconclusive) else f"cannot gather {family} facts: "
-            write_json(self._failure_file(family), prefix + (str(error) or type(error).__name__))
+            write_failure(self._failure_file(family), prefix + (str(error) or type(error).__name__), error)
             return
         finally:
             marker.unlink()

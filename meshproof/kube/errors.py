@@ -5,13 +5,11 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from http import HTTPStatus
 
-from meshproof.model.verdict import UNOBSERVED
-
-FORBIDDEN = " returned 403: "
-"""Part of the message of every `ApiError` for a denied request. Facts keep errors as text only."""
+from meshproof.model.errors import ObservationError
+from meshproof.model.verdict import GapReason
 
 
-class ProbeError(Exception):
+class ProbeError(ObservationError):
     """A request, command or probe could not be carried out. The message is fit for reports and holds no secret."""
 
 
@@ -29,20 +27,16 @@ class RequestError(ProbeError):
     Attributes:
         status: the HTTP status; 0 when there was no usable response.
         retry_after: the seconds in the response's `Retry-After` header; 0 without one.
-        unobserved: the failure is transient, but `meshproof.kube.retries` has given up. The message then says so.
     """
 
     def __init__(self, message: str, status: int = 0, retry_after: int = 0) -> None:
         super().__init__(message)
-        self.status, self.retry_after, self.unobserved = status, retry_after, False
+        self.status, self.retry_after = status, retry_after
 
     @property
     def transient(self) -> bool:
         """Whether the same request might succeed later."""
         return self.status in (0, HTTPStatus.TOO_MANY_REQUESTS) or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
-
-    def __str__(self) -> str:
-        return (UNOBSERVED if self.unobserved else "") + super().__str__()
 
 
 class ApiError(RequestError):
@@ -57,6 +51,7 @@ class ApiError(RequestError):
         outcome = f"returned {status}" if status else "did not respond"
         super().__init__(f"the Kubernetes API of {region} {outcome}: {reason} ({request})", status, retry_after)
         self.region, self.request, self.reason = region, request, reason
+        self.gap_reason = GapReason.FORBIDDEN if status == HTTPStatus.FORBIDDEN else None
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), (self.region, self.request, self.status, self.reason), self.__dict__

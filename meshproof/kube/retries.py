@@ -13,6 +13,7 @@ from tenacity import RetryCallState, Retrying, wait_exponential, wait_random
 
 from meshproof.kube.errors import ApiUnreachable, RequestError
 from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT
+from meshproof.model.verdict import GapReason
 
 T = TypeVar("T")
 
@@ -45,7 +46,7 @@ class RequestPolicy:
         self.deadline = -math.inf
 
     def call(self, attempt: Callable[[], T], *, read_only: bool = True) -> T:
-        """Return the result of `attempt`, or raise its last error. A transient one is marked as `unobserved`."""
+        """Return the result of `attempt`, or raise its last error. A transient one gets the reason `UNOBSERVED`."""
         first_failure, failures, limit = math.inf, 0, self.timeout.total_seconds()
 
         def should_retry(state: RetryCallState) -> bool:
@@ -67,7 +68,7 @@ class RequestPolicy:
             late = now - first_failure >= limit or error.retry_after > 2 * limit
             retry = (read_only or throttled) and failures < ATTEMPTS and not (down or late)
             self.retries += retry
-            error.unobserved = not retry
+            error.gap_reason = None if retry else GapReason.UNOBSERVED
             return retry
 
         return Retrying(retry=should_retry, wait=_delay)(attempt)

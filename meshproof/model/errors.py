@@ -2,10 +2,25 @@
 
 from __future__ import annotations
 
+from meshproof.model.verdict import GapReason
+
+
+class ObservationError(Exception):
+    """Something could not be observed. The gap or verdict that results takes over `gap_reason`."""
+
+    def __init__(self, message: str = "", gap_reason: GapReason | None = None) -> None:
+        super().__init__(message)
+        self.gap_reason = gap_reason
+
 
 class RequirementViolated(AssertionError):  # noqa: N818 - named for the verdict, like its siblings
     """A requirement is violated."""
 
 
-class RequirementInconclusive(Exception):  # noqa: N818
+class RequirementInconclusive(ObservationError):  # noqa: N818
     """A requirement could not be verified."""
+
+
+def gap_reason(error: object) -> GapReason | None:
+    """Return the reason of an `ObservationError`. Other exceptions, and errors that are only text, have none."""
+    return error.gap_reason if isinstance(error, ObservationError) else None

@@ -8,9 +8,6 @@ from enum import Enum
 
 from meshproof.model.layer import Layer
 
-UNOBSERVED = "could not observe: "
-"""Precedes the error of a request that failed despite retries. Facts keep errors as text only."""
-
 
 class Outcome(str, Enum):
     """The result of a requirement in one run, as written to compliance.json. Members are ordered best to worst."""

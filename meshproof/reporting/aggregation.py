@@ -9,13 +9,11 @@ from meshproof.analysis.diagnosis.root_cause import RootCause, Violation, find_c
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.subjects import Place
-from meshproof.model.verdict import UNOBSERVED, Outcome, worst_outcome
+from meshproof.model.verdict import GapReason, Outcome, worst_outcome
 from meshproof.reporting.model import count_verdicts
 from meshproof.reporting.results import CheckResult
 from meshproof.storage.evidence import EvidenceRecord
 from meshproof.storage.selection import SelectedCheck
-
-NOT_RUN = "the run ended before this check"
 
 
 @dataclass(frozen=True)
@@ -50,7 +48,8 @@ class RequirementResult:
     @property
     def unobserved(self) -> bool:
         """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
-        return self.verdict is Outcome.INCONCLUSIVE and UNOBSERVED in self.reason
+        check = self.deciding_check if self.verdict is Outcome.INCONCLUSIVE else None
+        return check is not None and check.gap_reason is GapReason.UNOBSERVED
 
     @property
     def rank(self) -> int:
@@ -155,8 +154,8 @@ def _merge_phases(
     if lost is not None:
         return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0)
     if not phases:
-        reason = problem or NOT_RUN
-        return CheckResult(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0)
+        reason = problem or "the run ended before this check"
+        return CheckResult(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False)
     deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
     return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
 
@@ -197,7 +196,9 @@ def _as_violation(row: RequirementResult, nodes: Collection[Place]) -> Violation
 
 
 def _with_causes(row: RequirementResult, violated: Sequence[Violation], nodes: Collection[Place]) -> RequirementResult:
-    if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) or row.unobserved or row.reason == NOT_RUN:
+    if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) or row.unobserved:
+        return row
+    if row.deciding_check and not row.deciding_check.started:
         return row
     causes = find_causes(_as_violation(row, nodes), violated)
     return replace(row, follows_from=causes)

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.analysis.drift.model import Drift
 from meshproof.model.formatting import escape_controls, format_list, format_megabytes, pluralize
-from meshproof.model.verdict import UNOBSERVED, Finding, Outcome, Verdict
+from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.aggregation import RequirementResult
 from meshproof.reporting.compliance import Report
 from meshproof.reporting.diagnosis import root_cause_data
@@ -81,8 +81,8 @@ def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None
 def _print_unobserved(terminal: Terminal, rows: Sequence[RequirementResult]) -> None:
     if rows:
         ids = _join_truncated([row.requirement.id for row in rows], SHOWN_EFFECTS, ", ")
-        terminal.write_line(f"{UNOBSERVED}{pluralize(len(rows), 'requirement')} ({ids})", yellow=True)
-        _line(terminal, "first", rows[0].reason.replace(UNOBSERVED, ""))
+        terminal.write_line(f"could not observe: {pluralize(len(rows), 'requirement')} ({ids})", yellow=True)
+        _line(terminal, "first", rows[0].reason)
         _line(terminal, "remedy", "check the API servers, kubelets and runner; if slow, raise probes.request_timeout")
 
 

@@ -35,7 +35,7 @@ class GlobalServiceScenario:
         run_labels = {region: self._churn.run}
         self._service = create_global_service(self._mesh, self._probe_set, self._service.kind, run_labels)
         for gap in self._service.gaps:
-            self._churn.record_gap(gap.region, gap.subject, gap.error)
+            self._churn.record_gap(gap.region, gap.subject, gap.as_error())
         return not self._service.gaps
 
     def has_backend(self, pod: ProbePod) -> Condition:

@@ -158,9 +158,9 @@ class PodChurn:
             timeout = f"{DELETE_TIMEOUT.total_seconds():g} s"
             raise DeadlineExceeded(f"{pod.identity} still exists {timeout} after it was deleted")
 
-    def record_gap(self, region: str, subject: str, reason: str) -> None:
+    def record_gap(self, region: str, subject: str, error: Exception | str) -> None:
         """Record a step or observation that failed."""
-        self._gaps.append(Gap(region, subject, reason))
+        self._gaps.append(Gap.of(region, subject, error))
 
     def remark(self, text: str) -> None:
         """Add a warning to the verdict."""

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import TypeVar
 
+from meshproof.model.errors import RequirementInconclusive, gap_reason
 from meshproof.model.facts import Outage
-from meshproof.storage.files import read_bytes, write_text
+from meshproof.model.verdict import GapReason
+from meshproof.storage.files import read_bytes, write_json, write_text
 from meshproof.storage.serialization import from_json, to_json
 
 F = TypeVar("F")
@@ -43,3 +46,15 @@ def read_outages(folder: Path) -> tuple[Outage, ...]:
     """Read all outages, in chronological order."""
     outages = [read_facts(path, Outage) for path in folder.glob(f"{OUTAGE_PREFIX}*.json.gz")]
     return tuple(sorted(outages, key=lambda outage: outage.origin))
+
+
+def write_failure(path: Path, message: str, error: Exception) -> None:
+    """Write why a family or an outage has no facts, in place of them."""
+    write_json(path, {"message": message, "gap_reason": gap_reason(error)})
+
+
+def read_failure(path: Path) -> RequirementInconclusive:
+    """Return the error that `write_failure` wrote. Older recordings have only the message."""
+    data = json.loads(path.read_text(encoding="utf-8"))
+    message, reason = (data, None) if isinstance(data, str) else (data["message"], data["gap_reason"])
+    return RequirementInconclusive(message, GapReason(reason) if reason else None)

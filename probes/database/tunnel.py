@@ -76,7 +76,7 @@ class Tunnels:
     def _tunnel(self, region: str) -> _Tunnel:
         if region not in self._tunnels:
             pods = [pod for pod in self._probe_set.clients() if pod.region == region]
-            self._tunnels[region] = _Tunnel(self._mesh, region, pods, self._probe_set.absence(region))
+            self._tunnels[region] = _Tunnel(self._mesh, region, pods, str(self._probe_set.absence(region)))
         return self._tunnels[region]
 
     def last_error(self, region: str, host: str, port: int) -> str:

@@ -46,7 +46,7 @@ def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
 
     for (region, collection), response in mesh.each(requests, lambda request: request[0], list_objects):
         if isinstance(response, ProbeError):
-            gaps.append(Gap(region, collection, str(response)))
+            gaps.append(Gap.of(region, collection, response))
             response = []
         objects[region, collection] = response
     pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in objects[region, "pods"]]

@@ -46,7 +46,7 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     return merge_facts(
         Addressing,
         (
-            Addressing((), (), (Gap(region, "pod CIDRs", str(result)),)) if isinstance(result, ProbeError) else result
+            Addressing((), (), (Gap.of(region, "pod CIDRs", result),)) if isinstance(result, ProbeError) else result
             for region, result in mesh.each_region(read)
         ),
     )
@@ -69,7 +69,7 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
             cidrs = [IPv4Network(address) for address in addresses[name]]
         elif not (cidrs := [IPv4Network(text) for text in node["spec"].get("podCIDRs") or () if ":" not in text]):
             reason = "spec.podCIDRs has no IPv4 CIDR; set block_size: 32 if pods get their addresses from the VPC"
-            gaps.append(Gap(region.name, f"node {name}: pod CIDR", reason))
+            gaps.append(Gap.of_node(region.name, name, "pod CIDR", reason))
         blocks += (
             IpamBlock(region.name, cidr, name, addresses=tuple(ip for ip in addresses[name] if ip in cidr))
             for cidr in cidrs

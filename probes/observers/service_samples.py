@@ -53,7 +53,7 @@ def sample_services(
     gaps: list[Gap] = []
     for pod, result in mesh.each([x for x in pods if (x.region, x.node) in by_node], lambda pod: pod.region, run):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(pod.region, f"samples from node {pod.node}", str(result), ("samples",)))
+            gaps.append(Gap.of(pod.region, f"samples from node {pod.node}", result, ("samples",), node=pod.node))
         else:
             samples += result
     return tuple(samples), gaps

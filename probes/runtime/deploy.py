@@ -87,11 +87,13 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
     created_namespaces = []
     for region, prepared in mesh.each_region(lambda cluster: _prepare(mesh.fleet, cluster)):
         if isinstance(prepared, ProbeError):
-            gaps.append(Gap(region, "probe pods", str(prepared)))
+            gaps.append(Gap.of(region, "probe pods", prepared))
             continue
         if prepared.namespace_created:
             created_namespaces.append(region)
-        gaps += (Gap(region, f"probe pods on node {node}", "the node is not Ready") for node in prepared.unready)
+        gaps += (
+            Gap(region, f"probe pods on node {node}", "the node is not Ready", node=node) for node in prepared.unready
+        )
         for node in prepared.nodes:
             planned += pods_for(mesh.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
     created = []
@@ -101,7 +103,7 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
         lambda cluster, pod: create(cluster, pod, pod_manifest(mesh.fleet, pod, run, expires, ttl)),
     ):
         if isinstance(outcome, ProbeError):
-            gaps.append(Gap(pod.region, f"probe pod {pod.name} on node {pod.node}", str(outcome)))
+            gaps.append(Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", outcome, node=pod.node))
         else:
             created.append(pod)
     probe_set = ProbeSet(
@@ -126,16 +128,16 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
     gaps = list(probe_set.gaps)
     for region, outcome in mesh.each_region(lambda cluster: _start_region(cluster, probe_set, within)):
         if isinstance(outcome, ProbeError):
-            gaps.append(Gap(region, "probe pods", str(outcome)))
+            gaps.append(Gap.of(region, "probe pods", outcome))
             continue
         for pod, listening in outcome:
             if isinstance(listening, ProbePod):
                 ready.append(listening)
             else:
-                gaps.append(Gap(region, f"probe pod {pod.name} on node {pod.node}", listening))
+                gaps.append(Gap.of(region, f"probe pod {pod.name} on node {pod.node}", listening, node=pod.node))
     if not ready:
-        reason = gaps[-1].error if gaps else "none was created"
-        raise ProbeError(f"no probe pod became ready (timeout {within.total_seconds():g} s): {reason}")
+        gap = gaps[-1] if gaps else Gap("", "probe pods", "none was created")
+        raise ProbeError(f"no probe pod became ready (timeout {within.total_seconds():g} s): {gap.error}", gap.reason)
     order = {pod.identity: index for index, pod in enumerate(probe_set.pods)}
     ready.sort(key=lambda pod: order[pod.identity])
     return replace(probe_set, pods=tuple(ready), gaps=tuple(gaps))
@@ -390,7 +392,7 @@ def start_when_ready(
     run: str,
     within: timedelta,
     start: Callable[[Cluster, ProbePod], T],
-) -> list[tuple[ProbePod, T | str]]:
+) -> list[tuple[ProbePod, T | ProbeError]]:
     """Call `start` for each pod as soon as it is ready and has an address.
 
     The pods share one namespace and the run label `run`. Returns each pod with the result of `start`, or with a string:
@@ -420,12 +422,14 @@ def start_when_ready(
         if all(states[name].final for name in waiting):
             break
     pool.shutdown()
-    outcomes: list[tuple[ProbePod, T | str]] = [(pod, states[name].text) for name, pod in waiting.items()]
+    outcomes: list[tuple[ProbePod, T | ProbeError]] = [
+        (pod, ProbeError(states[name].text)) for name, pod in waiting.items()
+    ]
     for pod, future in starting:
         try:
             outcomes.append((pod, future.result()))
         except ProbeError as error:
-            outcomes.append((pod, str(error)))
+            outcomes.append((pod, error))
     return outcomes
 
 

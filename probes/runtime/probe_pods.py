@@ -11,6 +11,7 @@ from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
 from meshproof.model.cidr import IpAddress
+from meshproof.model.errors import ObservationError
 from meshproof.model.facts import Gap, ProbeEndpoint
 from meshproof.model.plan import Plan
 
@@ -146,10 +147,10 @@ class ProbeSet:
         """Return the probe that may enter the network namespaces of a node's pods, if there is one."""
         return next((pod for pod in self.pods if pod.may_enter and (pod.region, pod.node) == (region, node)), None)
 
-    def absence(self, region: str) -> str:
+    def absence(self, region: str) -> ObservationError:
         """Explain why a region has no probe pod, with the first error of the deployment."""
-        reason = next((f": {gap.error}" for gap in self.gaps if gap.region == region), "")
-        return f"no probe pod is ready in {region}{reason}"
+        text = f"no probe pod is ready in {region}"
+        return next((gap.as_error(f"{text}: ") for gap in self.gaps if gap.region == region), ObservationError(text))
 
 
 def first_on_each_node(probe_set: ProbeSet) -> list[ProbePod]:

@@ -447,10 +447,8 @@ def _missing_credentials(credentials: tuple[str, ...]) -> list[str]:
 def _verification_cause(certificate: DatastoreCertificate) -> str | None:
     if not _matches_san(certificate.host, certificate.names):
         return "the configured host name is not among the certificate's SANs"
-    if "expired" in certificate.problem:
-        return f"the certificate has expired ({certificate.not_after})"
-    if "not valid before" in certificate.problem:
-        return "the certificate is not valid yet: check the clock of its issuer"
+    if certificate.out_of_date:
+        return f"the certificate has expired ({certificate.not_after}), or the clock of its issuer is ahead"
     return "the connecting cluster does not trust the issuing CA"
 
 

@@ -59,7 +59,7 @@ def test_components_are_healthy(plan: Plan, components: Components) -> Verdict:
     observed_regions = {item.region for item in installed}
     incomplete = {gap.region for gap in components.gaps}
     violations = [
-        Finding(f"{item.name} in " + RegionRef(item.region), expected, observed, cause, _problem_layer(observed))
+        Finding(f"{item.name} in " + RegionRef(item.region), expected, observed, cause, _problem_layer(item))
         for item in installed
         for expected, observed, cause in _health_problems(item)
     ]
@@ -212,9 +212,9 @@ def _health_problems(item: Component) -> list[tuple[str, str, str | None]]:
     return []
 
 
-def _problem_layer(observed: str) -> Layer:
+def _problem_layer(item: Component) -> Layer:
     """Attribute readiness failures that mention BGP to the session layer."""
-    return Layer.SESSION if re.search(r"\bBGP\b", observed) else Layer.CONTROL
+    return Layer.SESSION if re.search(r"\bBGP\b", item.message) else Layer.CONTROL
 
 
 def _describe_datapath(item: Datapath) -> str:

@@ -28,8 +28,8 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
     )
     names = {region.name: mesh_name(region) for region in plan.regions}
     nodes = planned_nodes(plan, inventory)
-    deviations: list[tuple[NodeKey, tuple[str, str]]] = []
-    details: dict[tuple[str, str], str] = {}
+    deviations: list[tuple[NodeKey, tuple[str, bool]]] = []
+    details: dict[tuple[str, bool], str] = {}
     pending: defaultdict[str, list[tuple[NodeKey, NodeKey]]] = defaultdict(list)
     examined = 0
     keys = [(node.region, node.name) for node in nodes]
@@ -42,7 +42,7 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
             if reachable is None and (names[node[0]], node[1]) in table:
                 pending[detail or "not probed yet"] += product(others, [node])
             elif others:
-                failure = qualify_name(node), "not a probe target" if reachable is None else "not reachable"
+                failure = qualify_name(node), reachable is not None
                 deviations += product(others, [failure])
                 details.setdefault(failure, detail)
     return conclude(
@@ -57,13 +57,13 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
             Finding(
                 PathRef(describe_nodes(agents, inventory), target),
                 "reachable by cilium-health",
-                problem + (f": {details[target, problem]}" if details[target, problem] else ""),
+                ": ".join(filter(None, ("not reachable" if probed else "not a probe target", details[target, probed]))),
                 "the node is down, or the tunnel, ICMP or TCP 4240 to it is blocked"
-                if problem == "not reachable"
+                if probed
                 else "the node is missing from the agent's list: see NET-ROUTE-019",
             )
             for agents, failures in group_by_location(deviations)
-            for target, problem in failures
+            for target, probed in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),

@@ -73,7 +73,7 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
     devices: defaultdict[NodeKey, list[TunnelInterface]] = defaultdict(list)
     for device in facts.tunnels:
         devices[device.region, device.node].append(device)
-    deviations: defaultdict[str, set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
+    deviations: defaultdict[tuple[str, bool], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
     df_set: set[tuple[NodeKey, NodeKey]] = set()
     examined = 0
     for capture in facts.captures:
@@ -85,7 +85,7 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
             if packet.dont_fragment and packet.inner_destination is not None and encapsulation in FRAGMENTABLE:
                 df_set.add((source, target))
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
-                deviations[deviation].add((source, target))
+                deviations[deviation, packet.inner_destination is None].add((source, target))
     pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
     return conclude(
         expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
@@ -102,9 +102,9 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
                 ),
                 f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
                 deviation,
-                "a route on the sending node bypasses the tunnel" if deviation.startswith("not encapsulated") else None,
+                "a route on the sending node bypasses the tunnel" if plain else None,
             )
-            for deviation, pairs in deviations.items()
+            for (deviation, plain), pairs in deviations.items()
         ],
         gaps=[
             *gap_findings(inventory.gaps),

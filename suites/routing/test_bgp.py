@@ -336,7 +336,7 @@ class _SessionIndex:
     def is_observed(self, node: Node) -> bool:
         """Return whether the node's sessions were read. A RIB without a gap shows that an empty list is genuine."""
         key = (node.region, node.name)
-        queried = key in self._with_routes and not any(gap.names_node(*key) for gap in self._gaps)
+        queried = key in self._with_routes and not any((gap.region, gap.node) == key for gap in self._gaps)
         return key in self._sessions or queried
 
     def find(self, planned: ExpectedSession) -> list[BgpSession]:

@@ -166,6 +166,7 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
     connections = _AgentConnections(federation)
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     messages: dict[tuple[str, str], str] = {}
+    causes: dict[tuple[str, str], str | None] = {}
     unobserved: list[Node] = []
     unobserved_caches: set[tuple[str, str]] = set()
     examined = 0
@@ -177,6 +178,7 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
         for remote in plan.others(node.region):
             examined += 1
             link = connections.link(key, mesh_name(remote))
+            known = link is not None
             problem = _problem(link) or _id_mismatch(link, remote)
             if link and link.cached and not problem:
                 link = connections.link((node.region, None), mesh_name(remote))
@@ -190,6 +192,8 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
                 failure = (mesh_name(remote), problem)
                 deviations.append((key, failure))
                 messages.setdefault(failure, _error_of(link) if link else "")
+                causes.setdefault(failure, disconnection_cause(messages[failure]) if known else _NOT_CONFIGURED)
+    errors = {gap.region: gap for gap in reversed(federation.gaps)}
     with_kvstoremesh = {link.region for link in federation.remotes if link.node is None}
     return conclude(
         expected=f"every agent is connected to and synchronized with all {len(plan.regions) - 1} remote clusters",
@@ -201,12 +205,7 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
                 PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote)),
                 "connected, ready and synchronized",
                 problem + (f": {messages[remote, problem]}" if messages[remote, problem] else ""),
-                disconnection_cause(messages[remote, problem])
-                or (
-                    "the Secret cilium-clustermesh lacks this cluster, or the agent has not loaded it"
-                    if problem == _UNKNOWN
-                    else None
-                ),
+                causes[remote, problem],
             )
             for nodes, failures in group_by_location(deviations)
             for remote, problem in failures
@@ -221,7 +220,8 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
                 Finding(
                     PathRef("KVStoreMesh of " + RegionRef(region), remote_ref(plan, remote)),
                     "its connection to be observed",
-                    next((gap.error for gap in federation.gaps if gap.region == region), "not reported"),
+                    errors[region].error if region in errors else "not reported",
+                    reason=errors[region].reason if region in errors else None,
                 )
                 for region, remote in sorted(unobserved_caches)
             ),
@@ -302,7 +302,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
     )
 
 
-_UNKNOWN = "not in the agent's list of remote clusters"
+_NOT_CONFIGURED = "the Secret cilium-clustermesh lacks this cluster, or the agent has not loaded it"
 
 
 class _AgentConnections:
@@ -315,7 +315,7 @@ class _AgentConnections:
         self._reported = {(link.region, link.node) for link in federation.remotes}
         unreported = [gap for gap in federation.gaps if "remotes" in gap.parts]
         others = reporting_nodes(federation.nodes)
-        self._reported |= {key for key in others if not any(gap.names_node(*key) for gap in unreported)}
+        self._reported |= {key for key in others if not any((gap.region, gap.node) == key for gap in unreported)}
 
     def has_reported(self, node: NodeKey) -> bool:
         """Return whether the node's agent reported its connections, even if there are none."""
@@ -328,7 +328,7 @@ class _AgentConnections:
 
 def _problem(link: RemoteCluster | None) -> str | None:
     if link is None:
-        return _UNKNOWN
+        return "not in the agent's list of remote clusters"
     if not link.connected:
         return "not connected"
     if link.reconnect_error:

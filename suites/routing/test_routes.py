@@ -64,12 +64,12 @@ def test_nodes_have_routes_to_all_remote_blocks(
     prefixes = set()
     for nodes, block, covering, more_specific in fib.block_routes():
         if covering is None:
-            deviations += product(nodes, [(block, "no route")])
+            deviations += product(nodes, [(block, _Problem("no route"))])
             continue
         prefixes.add(covering.prefix)
         discarding = [route for route in (covering, *more_specific) if route.kind != "unicast"]
         if discarding:
-            deviations += product(nodes, [(block, _describe_kind(discarding[0]))])
+            deviations += product(nodes, [(block, _Problem(_describe_kind(discarding[0]), kind=discarding[0].kind))])
     return conclude(
         expected="every node has a route to every remote IPAM block",
         examined=fib.pairs,
@@ -104,17 +104,18 @@ def test_next_hop_is_block_owner(
         if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
             covers_block = route.prefix.prefixlen <= block.cidr.prefixlen
             qualifier = "" if covers_block else f"more specific route {route.prefix} has "
-            problem = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
+            text = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
+            problem = _Problem(text, hops=tuple(unexpected), more_specific=not covers_block)
             deviations += product(nodes, [(block, problem)])
         elif not block.endpoints or (None in endpoints and route.prefix.prefixlen <= block.cidr.prefixlen):
             unknown += product(nodes, [block])
     unrouted = [
-        (node, (address, f"no /32 route for the borrowed address, so the next hop is {format_list(hops)}"))
+        (node, (address, _Problem(f"no /32 route for the borrowed address, so the next hop is {format_list(hops)}")))
         for nodes, address, hops in fib.unrouted_addresses()
         for node in nodes
     ]
     stale = [
-        (node, (block, f"next hop {format_list(map(fib.describe_host, hops))}"))
+        (node, (block, _Problem(f"next hop {format_list(map(fib.describe_host, hops))}")))
         for nodes, block, hops in fib.stale_routes()
         for node in nodes
     ]
@@ -174,7 +175,7 @@ def test_remote_routes_use_the_tunnel(
                 if kind is None:
                     unknown[(*node, device)] = None
                 else:
-                    deviations.append((node, (block, f"output device {device} ({kind or 'not a tunnel'})")))
+                    deviations.append((node, (block, _Problem(f"output device {device} ({kind or 'not a tunnel'})"))))
     return conclude(
         expected=expected,
         examined=examined,
@@ -470,10 +471,19 @@ def test_best_paths_are_direct(plan: Plan, inventory: Inventory, addressing: Add
     )
 
 
-_Deviation = tuple[NodeKey, tuple[RemoteBlock, str]]
-"""(node, (remote block, description of the deviation))."""
+@dataclass(frozen=True)
+class _Problem:
+    """What is wrong with a route: its description, its type unless unicast, and its unexpected next hops."""
 
-_Explain = Callable[[frozenset[NodeKey], Sequence[RemoteBlock], str], str | None]
+    text: str
+    kind: str = ""
+    hops: tuple[IPv4Address, ...] = field(default=(), compare=False)
+    more_specific: bool = False
+
+
+_Deviation = tuple[NodeKey, tuple[RemoteBlock, _Problem]]
+
+_Explain = Callable[[frozenset[NodeKey], Sequence[RemoteBlock], _Problem], str | None]
 
 _Locate = Callable[[NodeKey, RemoteBlock], Layer | None]
 """Returns the layer in which a node's incorrect route to a block originates; None if unknown."""
@@ -696,7 +706,7 @@ class _Fib:
         """Merge identical deviations across nodes and blocks into one finding each."""
         findings = []
         for nodes, details in group_by_location(deviations):
-            groups: defaultdict[tuple[str, str], list[RemoteBlock]] = defaultdict(list)
+            groups: defaultdict[tuple[str, _Problem], list[RemoteBlock]] = defaultdict(list)
             for block, problem in details:
                 groups[block.region, problem].append(block)
             for (_, problem), blocks in groups.items():
@@ -706,7 +716,7 @@ class _Fib:
                     Finding(
                         PathRef(describe_nodes(nodes, self.inventory), self.describe_blocks(blocks)),
                         expected,
-                        problem,
+                        problem.text,
                         explain(nodes, blocks, problem),
                         layers.pop() if len(layers) == 1 else None,
                     )
@@ -730,10 +740,12 @@ class _Fib:
         node = self.hosts.get(address)
         return f"{qualify_name((node.region, node.name))} ({address})" if node else f"{address} (not a node)"
 
-    def missing_route_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
+    def missing_route_cause(
+        self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: _Problem
+    ) -> str | None:
         """Return the likely cause of missing routes. The advertiser is suspected only if no affected RIB has them."""
-        if problem != "no route":
-            return "the routing agent cannot resolve the route's next hop" if "unreachable" in problem else None
+        if problem.kind:
+            return "the routing agent cannot resolve the route's next hop" if problem.kind == "unreachable" else None
         ribs = [(group[0][0], self._learned[group[0]]) for group in equivalent_nodes(nodes, self._learned)]
         learned = {(region, block.cidr) for region, rib in ribs for block in blocks if block.cidr in rib}
         uninstalled = {
@@ -778,13 +790,13 @@ class _Fib:
         pools = () if self.plan.bgp is BgpTopology.NONE else self._pools_routed_by({FELIX_PROTOCOL})
         return {pool.region for pool in pools if pool.encapsulation != Encapsulation.VXLAN.value}
 
-    def next_hop_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
+    def next_hop_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: _Problem) -> str | None:
         """Return the likely cause of an incorrect next hop."""
-        if problem.startswith("more specific route"):
+        if problem.more_specific:
             return "longest prefix match overrides the route to the block"
         region = self.plan.region(blocks[0].region)
         for address, host in self.hosts.items():
-            if f"({address})" in problem and is_reflector(self.plan.region(host.region), host):
+            if address in problem.hops and is_reflector(self.plan.region(host.region), host):
                 return f"a reflector set next-hop-self: keepOriginalNextHop is off on a peering with {region.name}"
         return "a static, third-party or stale route takes precedence" if len(nodes) == 1 else None
 

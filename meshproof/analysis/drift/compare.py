@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
@@ -167,11 +166,10 @@ def _blocks(run: Snapshot) -> set[facts.IpamBlock]:
 
 
 def _in_gap(key: Key, gaps: Sequence[facts.Gap]) -> bool:
-    for gap in gaps:
-        node = re.match(r"node (\S+): ", gap.subject)
-        if gap.region in ("", key.region) and gap.concerns(key.part) and (not node or key.node in ("", node[1])):
-            return True
-    return False
+    return any(
+        gap.region in ("", key.region) and gap.concerns(key.part) and (not gap.node or key.node in ("", gap.node))
+        for gap in gaps
+    )
 
 
 def _is_regression(category: Category, old: Set[str], new: Set[str]) -> bool:

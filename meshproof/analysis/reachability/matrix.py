@@ -260,7 +260,7 @@ class MatrixView:
         """Return gaps for pod agents without a positive control, unless all their probes succeeded."""
         if all(self._healthy):
             return []
-        errors = {agent.endpoint: agent.error for agent in self._matrix.agents}
+        agents = {agent.endpoint: agent for agent in self._matrix.agents}
         probes = self._matrix.columns
         outcomes = set(zip(probes.source, probes.outcome, strict=True))
         senders = {source for source, _ in outcomes}
@@ -269,7 +269,8 @@ class MatrixView:
             Finding(
                 "agent in " + describe_endpoint(self._matrix.endpoints[index]),
                 "to reach its own listener before and after its probes",
-                (errors[index] or "positive control failed") if index in errors else "no result",
+                (agents[index].error or "positive control failed") if index in agents else "no result",
+                reason=agents[index].reason if index in agents else None,
             )
             for index, healthy in enumerate(self._healthy)
             if not healthy and not self._on_host[index] and (index in failing or index not in senders)

@@ -122,4 +122,4 @@ def read_placement(fleet: Fleet) -> Database:
             stack.callback(deploy.remove, mesh, probe_set)
             return stack.enter_context(closing(open_database(mesh, probe_set))).read_placement()
     except ProbeError as error:
-        return Database(database_of(fleet.plan).engine, gaps=(Gap("", "placement", str(error)),))
+        return Database(database_of(fleet.plan).engine, gaps=(Gap.of("", "placement", error),))

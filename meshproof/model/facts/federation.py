@@ -81,6 +81,7 @@ class DatastoreCertificate:
         problem: the verification or connection error.
         issuer: the issuer's distinguished name (RFC 4514).
         not_after: the expiry time (RFC 3339).
+        out_of_date: it had expired, or was not valid yet.
     """
 
     region: str
@@ -91,6 +92,7 @@ class DatastoreCertificate:
     problem: str = ""
     issuer: str = ""
     not_after: str = ""
+    out_of_date: bool = False
 
 
 class CredentialKind(str, Enum):

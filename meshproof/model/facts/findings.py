@@ -38,15 +38,17 @@ def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
 
 
 def _gap_subject(gap: Gap) -> str:
+    if gap.node:
+        return Subject(f"{gap.region}: {gap.subject}", NodeRef(gap.region, gap.node))
     return ObjectRef(gap.region, gap.subject) if gap.region else gap.subject
 
 
 def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
     """Return the finding for an unobserved node, with the probe or API error if there is one."""
     regional = [gap for gap in gaps if gap.region == node.region]
-    own = [gap for gap in regional if gap.names_node(node.region, node.name)]
-    reason = next((gap.error for gap in own or regional), "nothing was observed")
-    return Finding(NodeRef(node.region, node.name), f"{what} to be observed", reason)
+    own = [gap for gap in regional if gap.node == node.name]
+    gap = next(iter(own or regional), Gap(node.region, what, "nothing was observed"))
+    return Finding(NodeRef(node.region, node.name), f"{what} to be observed", gap.error, reason=gap.reason)
 
 
 def describe_endpoint(endpoint: ProbeEndpoint) -> Subject:

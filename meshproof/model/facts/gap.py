@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 
+from meshproof.model.errors import ObservationError, gap_reason
 from meshproof.model.verdict import GapReason
 
 
@@ -16,6 +16,8 @@ class Gap:
         subject: the missing fact ("node us-east-1-node-2: BGP sessions").
         error: the probe or API error.
         parts: the fields of the fact family that are incomplete; empty means all.
+        reason: set by `of` from the type of the error.
+        node: the only node that it concerns, if any.
     """
 
     region: str
@@ -23,10 +25,21 @@ class Gap:
     error: str
     parts: tuple[str, ...] = ()
     reason: GapReason | None = None
+    node: str = ""
 
-    def names_node(self, region: str, node: str) -> bool:
-        """Return whether the subject names this node, rather than one whose name contains it."""
-        return self.region == region and bool(re.search(rf"(?<![\w.-]){re.escape(node)}(?![\w.-])", self.subject))
+    @classmethod
+    def of(cls, region: str, subject: str, error: object, parts: tuple[str, ...] = (), node: str = "") -> Gap:
+        """Return the gap that an exception or an error message leaves."""
+        return cls(region, subject, str(error), parts, gap_reason(error), node)
+
+    @classmethod
+    def of_node(cls, region: str, node: str, what: str, error: object, parts: tuple[str, ...] = ()) -> Gap:
+        """Like `of`, with the subject "node NODE: WHAT"."""
+        return cls.of(region, f"node {node}: {what}", error, parts, node)
+
+    def as_error(self, context: str = "") -> ObservationError:
+        """Return an error with the same reason, for what depends on the missing fact. `context` precedes the text."""
+        return ObservationError(context + self.error, self.reason)
 
     def concerns(self, *parts: str) -> bool:
         """Return whether the gap affects one of these fields, or any field if none is given."""

@@ -17,6 +17,7 @@ from meshproof.model.facts.quality import RttSample, ThroughputSample
 from meshproof.model.sampling import (
     NodeSample,
 )
+from meshproof.model.verdict import GapReason
 
 Value = TypeVar("Value")
 
@@ -195,12 +196,14 @@ class AgentHealth:
         loopback_ok: the agent reached its own listener before and after its probes (the positive control).
         retries: the number of repeated attempts to start the agent. Measurements are not repeated.
         error: the reason why the agent or its positive control failed, or "".
+        reason: that of the error, if the agent could not be run.
     """
 
     endpoint: int
     loopback_ok: bool
     retries: int = 0
     error: str = ""
+    reason: GapReason | None = None
 
 
 @dataclass(frozen=True)

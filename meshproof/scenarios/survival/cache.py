@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -14,8 +13,15 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Outage
 from meshproof.scenarios.survival.experiments import Experiment
 from meshproof.scenarios.survival.runner import PreconditionError
-from meshproof.storage.facts import GATHERING, OUTAGE_PREFIX, facts_file, read_facts, write_facts
-from meshproof.storage.files import write_json
+from meshproof.storage.facts import (
+    GATHERING,
+    OUTAGE_PREFIX,
+    facts_file,
+    read_facts,
+    read_failure,
+    write_facts,
+    write_failure,
+)
 
 HISTORIES = "histories"
 """The subdirectory of a run that holds the operation histories and pod logs."""
@@ -59,7 +65,7 @@ class OutageCache:
                 if not self.is_finished(experiment):
                     self._run_pending(experiment)
             if (reason := self._failure_file(experiment)).exists():
-                raise RequirementInconclusive(json.loads(reason.read_text(encoding="utf-8")))
+                raise read_failure(reason)
             self._loaded[experiment.name] = read_facts(self.file(experiment), Outage)
         return self._loaded[experiment.name]
 
@@ -82,11 +88,11 @@ class OutageCache:
                 try:
                     write_facts(self.file(experiment), run_experiment(experiment))
                 except RequirementInconclusive as error:
-                    write_json(self._failure_file(experiment), str(error))
+                    write_failure(self._failure_file(experiment), str(error), error)
                 except Exception as error:
                     message = f"the outage {experiment.name} could not be run: {str(error) or type(error).__name__}"
                     skipped, pending = (pending, []) if isinstance(error, PreconditionError) else ([], pending)
                     for each in (experiment, *skipped):
-                        write_json(self._failure_file(each), message)
+                        write_failure(self._failure_file(each), message, error)
                 finally:
                     marker.unlink()

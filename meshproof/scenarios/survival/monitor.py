@@ -173,15 +173,15 @@ class ProbeMonitor:
 
     def _sample_until_stopped(self, region: str, parts: tuple[str, ...], sample: Callable[[str], None]) -> None:
         """Sample until stopped. Report the first error as a gap if there are no samples, otherwise as a remark."""
-        errors: list[str] = []
+        errors: list[Exception] = []
         while not self._stopped.is_set():
             try:
                 sample(region)
             except (ProbeError, DatabaseError) as error:
-                errors.append(str(error))
+                errors.append(error)
                 self._stopped.wait(RETRY_DELAY.total_seconds())
         if errors and self._samples.is_empty(region, parts[0]):
-            self._samples.gaps.append(Gap(region, f"{format_list(parts)} during the outage", errors[0], parts))
+            self._samples.gaps.append(Gap.of(region, f"{format_list(parts)} during the outage", errors[0], parts))
         elif errors:
             self._samples.remarks.append(
                 f"{region}: {pluralize(len(errors), 'poll')} of {format_list(parts)} failed: {errors[0]}"

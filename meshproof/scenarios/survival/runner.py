@@ -263,7 +263,7 @@ class _ExperimentRun:
         try:
             return self._context.monitor.pods()
         except ProbeError as error:
-            self._gaps.append(Gap("", "the database pods after the outage", str(error), ("after",)))
+            self._gaps.append(Gap.of("", "the database pods after the outage", error, ("after",)))
             return ()
 
     def _record_baseline(self, history: HistoryRecorder) -> None:

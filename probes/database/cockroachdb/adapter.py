@@ -258,7 +258,7 @@ class CockroachDB:
                     nodes = statements.read_nodes(cluster, _now())
                 placement, _ = _stable_placement(query, cluster, gaps, self.database)
         except DatabaseError as error:
-            placement, gaps = (), [Gap("", "placement", str(error), ("placement",))]
+            placement, gaps = (), [Gap.of("", "placement", error, ("placement",))]
         return DatabaseFacts(COCKROACHDB, nodes=nodes, placement=placement, pods=self._members.pods, gaps=tuple(gaps))
 
     def observe(self) -> DatabaseFacts:
@@ -286,7 +286,7 @@ class CockroachDB:
                 try:
                     return read()
                 except DatabaseError as error:
-                    gaps.append(Gap("", part, str(error), (part,)))
+                    gaps.append(Gap.of("", part, error, (part,)))
                     return default
 
             empty: tuple[Any, ...] = ()
@@ -353,7 +353,7 @@ class CockroachDB:
             small = tuple(small_rows.probe_small_rows(self._regions, sessions, errors))
             large = tuple(large_rows.probe_large_rows(self._regions, sessions, connect, small))
         except DatabaseError as error:
-            gap = Gap("", "the temporary database", str(error), WRITE_PARTS)
+            gap = Gap.of("", "the temporary database", error, WRITE_PARTS)
             gateways = tuple(replace(item, detail=item.detail or str(error)) for item in facts.gateways)
             return replace(facts, gateways=gateways, gaps=(*facts.gaps, gap))
         finally:

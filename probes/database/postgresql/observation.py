@@ -132,7 +132,7 @@ def _nodes(
     try:
         members = database.list_members()
     except DatabaseError as error:
-        gaps.append(Gap("", "the list of members", str(error), ("nodes", "regions", "links", "placement", "goals")))
+        gaps.append(Gap.of("", "the list of members", error, ("nodes", "regions", "links", "placement", "goals")))
         return (), {}
     nodes = []
     for member in members:
@@ -270,7 +270,7 @@ def _commits_synchronously(database: PatroniClient, strict: bool | None, gaps: l
         with database.primary_session(ADMIN_DATABASE) as session:
             [(standbys, commit)] = session.query(DURABILITY, within=TIMEOUT)
     except DatabaseError as error:
-        gaps.append(Gap("", "session settings", str(error), ("synchronous", "goals")))
+        gaps.append(Gap.of("", "session settings", error, ("synchronous", "goals")))
         return None
     waits = bool(standbys) and commit in DURABLE
     return (strict and waits) if strict is not None else None
@@ -310,7 +310,7 @@ def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, 
             )
     except DatabaseError as error:
         if writes is None:  # otherwise only the cleanup failed
-            gap = Gap("", "the temporary table", str(error), ("cross_region_reads", "large_rows"))
+            gap = Gap.of("", "the temporary table", error, ("cross_region_reads", "large_rows"))
             return _Writes((), (), dict.fromkeys(database.regions, str(error)), (gap,))
     return writes
 

@@ -22,7 +22,7 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     return merge_facts(
         Addressing,
         (
-            Addressing((), (), (Gap(region, "pools and blocks", str(result)),))
+            Addressing((), (), (Gap.of(region, "pools and blocks", result),))
             if isinstance(result, ProbeError)
             else result
             for region, result in mesh.each_region(_observe)
@@ -38,7 +38,7 @@ def _observe(cluster: Cluster) -> Addressing:
         try:
             objects[plural] = calico_objects(cluster, group, plural)
         except ProbeError as error:
-            gaps.append(Gap(cluster.region, plural, str(error)))
+            gaps.append(Gap.of(cluster.region, plural, error))
     pools = [pool for item in objects.get("ippools", ()) if (pool := read_pool(cluster.region, item))]
     blocks = read_blocks(cluster.region, objects.get("ipamblocks", []), objects.get("blockaffinities"))
     return Addressing(tuple(pools), blocks, tuple(gaps))

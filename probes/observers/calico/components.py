@@ -31,7 +31,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     gaps: list[Gap] = []
     for region, result in mesh.each_region(_observe):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "Calico's components", str(result)))
+            gaps.append(Gap.of(region, "Calico's components", result))
             continue
         components += result[0]
         pools[region] = result[1]

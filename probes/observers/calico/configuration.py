@@ -26,7 +26,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     gaps: list[Gap] = []
     for region, result in mesh.each_region(read_configuration):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "mesh configuration", str(result)))
+            gaps.append(Gap.of(region, "mesh configuration", result))
             continue
         identities += result.identities
         overrides += result.node_overrides

@@ -140,10 +140,10 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
     gaps: list[Gap] = []
     for region, result in mesh.each_region(_observe):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "federation", str(result)))
+            gaps.append(Gap.of(region, "federation", result))
         else:
             views[region] = result
-    unread = {mesh_name(plan.region(gap.region)): gap.error for gap in gaps}
+    unread: dict[str, object] = {mesh_name(plan.region(gap.region)): gap.as_error() for gap in gaps}
     by_name = {mesh_name(plan.region(region)): view for region, view in views.items()}
     unread |= {name: NO_API_ADDRESS for name, view in by_name.items() if not view.api_addresses}
     federates = any(view.names for view in views.values())
@@ -153,7 +153,7 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
         for name in view.names:
             remote = resolve_cluster_name(name, plan)
             if remote in unread:
-                gaps.append(Gap(region, f"the configuration for {remote}", unread[remote], ("settings",)))
+                gaps.append(Gap.of(region, f"the configuration for {remote}", unread[remote], ("settings",)))
             else:
                 settings += _infer_config(region, remote, name, view, by_name)
             state = view.connections.get(name) if view.connections is not None else NO_TYPHA
@@ -408,12 +408,12 @@ def _probe_tls(
         [pod for pod in sources.values() if targets(pod.region)], lambda pod: pod.region, run
     ):
         failure = (
-            str(agent_run)
+            agent_run
             if isinstance(agent_run, ProbeError)
             else agent_run.control_failure or agent_run.operations[0].get("error")
         )
         if isinstance(agent_run, ProbeError) or failure:
-            gaps.append(Gap(pod.region, "TLS probes of remote API servers", failure or "", ("trials", "certificates")))
+            gaps.append(Gap.of(pod.region, "TLS probes of remote API servers", failure, ("trials", "certificates")))
             continue
         handshakes = agent_run.operations[0]["targets"]
         for index, (name, address) in enumerate(targets(pod.region)):
@@ -450,6 +450,4 @@ def verify_api_certificate(
     )
     typha_error = link.message if link is not None and _CERTIFICATE_ERROR.search(link.message) else ""
     problem = result.problem or typha_error
-    return DatastoreCertificate(
-        region, seen_from, host, result.names, not problem, problem, result.issuer, result.not_after
-    )
+    return result.of_datastore(region, seen_from, host)

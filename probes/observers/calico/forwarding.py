@@ -40,7 +40,7 @@ def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
     pods: list[tuple[str, KubeObject]] = []
     for region, result in mesh.each_region(calico_node_pods):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "Felix IP sets", str(result)))
+            gaps.append(Gap.of(region, "Felix IP sets", result))
         else:
             pods += ((region, pod) for pod in result)
 
@@ -66,7 +66,7 @@ def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
     for (region, pod), table in mesh.each(pods, lambda item: item[0], read_node):
         node = pod["spec"]["nodeName"]
         if isinstance(table, ProbeError):
-            gaps.append(Gap(region, f"node {node}: Felix IP sets", str(table)))
+            gaps.append(Gap.of_node(region, node, "Felix IP sets", table))
         else:
             sets.append(((region, node), table))
     return collect_rows(sets, lambda each: (each.name, each.members)), gaps

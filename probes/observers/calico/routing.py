@@ -40,7 +40,7 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     pods: list[tuple[str, KubeObject]] = []
     for region, result in mesh.each_region(calico_node_pods):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "BGP sessions and routes", str(result)))
+            gaps.append(Gap.of(region, "BGP sessions and routes", result))
         else:
             if not result:
                 gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
@@ -51,7 +51,7 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     ):
         node = pod["spec"]["nodeName"]
         if isinstance(state, ProbeError):
-            gaps.append(Gap(region, f"node {node}: BGP sessions and routes", str(state)))
+            gaps.append(Gap.of_node(region, node, "BGP sessions and routes", state))
         else:
             sessions += state[0]
             routes.append(((region, node), state[1]))

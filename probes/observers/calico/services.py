@@ -37,7 +37,7 @@ def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
     federated: dict[str, Backends] = {}
     for region, result in mesh.each_region(_federated_backends):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "federated services", str(result), (PART,)))
+            gaps.append(Gap.of(region, "federated services", result, (PART,)))
         else:
             federated[region] = result
     if not any(federated.values()):
@@ -45,7 +45,7 @@ def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
     owners: dict[IPv4Address, str] = {}
     for region, pods in mesh.each_region(lambda cluster: cluster.items("/api/v1/pods")):
         if isinstance(pods, ProbeError):
-            return [], [*gaps, Gap(region, "pods behind federated services", str(pods), (PART,))]
+            return [], [*gaps, Gap.of(region, "pods behind federated services", pods, (PART,))]
         name = mesh_name(mesh.fleet.plan.region(region))
         owners |= {address: name for pod in pods if (address := ipv4_of(pod)) and not _has_ended(pod)}
     observed = [

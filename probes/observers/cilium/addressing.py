@@ -29,7 +29,7 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     return merge_facts(
         Addressing,
         (
-            Addressing((), (), (Gap(region, "pools and blocks", str(result)),))
+            Addressing((), (), (Gap.of(region, "pools and blocks", result),))
             if isinstance(result, ProbeError)
             else _require_block_size(mesh.fleet.plan.region(region), result)
             for region, result in mesh.each_region(read_addressing)
@@ -55,12 +55,12 @@ def read_addressing(cluster: Cluster) -> Addressing:
         if ipam_mode(config) not in (*POD_CIDR_MODES, MULTI_POOL, *PER_ADDRESS_MODES):
             gaps.append(Gap(cluster.region, "the pod CIDR", f"the IPAM mode {ipam_mode(config)} is not supported"))
     except ProbeError as error:
-        gaps.append(Gap(cluster.region, CILIUM_CONFIG, str(error)))
+        gaps.append(Gap.of(cluster.region, CILIUM_CONFIG, error))
     for plural in objects:
         try:
             objects[plural] = cilium_objects(cluster, plural)
         except ProbeError as error:
-            gaps.append(Gap(cluster.region, plural, str(error)))
+            gaps.append(Gap.of(cluster.region, plural, error))
     blocks = read_blocks(cluster.region, objects["ciliumnodes"], objects["ciliumendpoints"], ipam_mode(config))
     return Addressing(read_pools(cluster.region, config, blocks), blocks, tuple(gaps))
 

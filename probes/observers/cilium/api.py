@@ -164,7 +164,7 @@ def all_agents(mesh: Mesh, what: str) -> tuple[list[AgentPod], list[Gap]]:
     gaps: list[Gap] = []
     for region, agents in mesh.each_region(list_agents):
         if isinstance(agents, ProbeError):
-            gaps.append(Gap(region, what, str(agents)))
+            gaps.append(Gap.of(region, what, agents))
         elif not agents:
             gaps.append(Gap(region, what, "no running cilium pod"))
         else:

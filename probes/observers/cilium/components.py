@@ -36,7 +36,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     gaps: list[Gap] = []
     for region, result in mesh.each_region(_observe):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "Cilium's components", str(result)))
+            gaps.append(Gap.of(region, "Cilium's components", result))
         else:
             workloads, configs[region] = result
             components += workloads
@@ -48,7 +48,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     datapaths: list[Datapath] = []
     for agent, status in query_agents(mesh, agents, STATUS, lambda outputs: outputs["status"].read(parse_status)):
         if isinstance(status, ProbeError):
-            gaps.append(Gap(agent.region, f"node {agent.node}: agent status", str(status)))
+            gaps.append(Gap.of_node(agent.region, agent.node, "agent status", status))
             continue
         components.append(read_agent(agent, status))
         devices = links.get((agent.region, agent.node))

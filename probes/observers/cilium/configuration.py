@@ -24,7 +24,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     may_exec = Capability.CNI_AGENTS in mesh.fleet.effective_capabilities
     for region, result in mesh.each_region(lambda cluster: _identities(cluster, may_exec=may_exec)):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "cluster name and id", str(result)))
+            gaps.append(Gap.of(region, "cluster name and id", result))
         else:
             identities += result
     forwards, dns_gaps = observe_forwards(mesh)

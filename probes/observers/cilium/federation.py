@@ -103,7 +103,7 @@ class _AgentFacts:
         try:
             return output.read(parse)
         except ProbeError as error:
-            self.gaps.append(Gap(agent.region, f"node {agent.node}: {subject}", str(error), (part,)))
+            self.gaps.append(Gap.of_node(agent.region, agent.node, subject, error, (part,)))
             return ()
 
 
@@ -123,7 +123,7 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
     responsive: list[AgentPod] = []
     for agent, outputs in query_agents(mesh, agents, COMMANDS, dict):
         if isinstance(outputs, ProbeError):
-            facts.gaps.append(Gap(agent.region, f"node {agent.node}: Cluster Mesh state", str(outputs)))
+            facts.gaps.append(Gap.of_node(agent.region, agent.node, "Cluster Mesh state", outputs))
         else:
             responsive.append(agent)
             _add_agent_facts(facts, plan, agent, outputs)
@@ -187,7 +187,7 @@ def _reconnect(
     gaps: list[Gap] = []
     for agent, result in mesh.each(agents, lambda agent: agent.region, connect):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(agent.region, f"node {agent.node}: new connections", str(result), ("reconnects",)))
+            gaps.append(Gap.of_node(agent.region, agent.node, "new connections", result, ("reconnects",)))
         else:
             errors |= {(agent.region, agent.node, name): error for name, error in result.items()}
     return [
@@ -214,7 +214,7 @@ def _add_agent_facts(facts: _AgentFacts, plan: Plan, agent: AgentPod, outputs: M
     try:
         sample = read_sample(outputs)
     except ProbeError as error:
-        facts.gaps.append(Gap(region, f"node {node}: node health", str(error), ("health",)))
+        facts.gaps.append(Gap.of_node(region, node, "node health", error, ("health",)))
     else:
         if sample.current:
             facts.add_health(agent, sample)

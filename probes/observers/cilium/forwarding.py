@@ -67,7 +67,7 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     plan = mesh.fleet.plan
     for agent, tunnels in query_agents(mesh, agents, map_commands(plan), partial(read_tunnels, plan)):
         if isinstance(tunnels, ProbeError):
-            gaps.append(Gap(agent.region, f"node {agent.node}: tunnel map", str(tunnels)))
+            gaps.append(Gap.of_node(agent.region, agent.node, "tunnel map", tunnels))
         else:
             node = agent.region, agent.node
             routes.add(effective_routes(plan, agent, kernel_routes.get(node, ()), tunnels), [node])

@@ -147,8 +147,8 @@ def _test_access(
         for index, target in enumerate(targets[region]):
             outputs = results if isinstance(results, ProbeError) else results[index]
             if isinstance(outputs, ProbeError) or not outputs:
-                error = str(outputs or "no agent pod has its client certificate")
-                gaps.append(Gap(region, f"the kvstore of {target.region}", error, ("trials", "contents")))
+                error = outputs or "no agent pod has its client certificate"
+                gaps.append(Gap.of(region, f"the kvstore of {target.region}", error, ("trials", "contents")))
                 continue
             for access in (AccessKind.READ, AccessKind.WRITE):
                 allowed, detail = classify_access(outputs.get(access.value, outputs["read"]))
@@ -158,7 +158,7 @@ def _test_access(
                     contents += count_contents(mesh.fleet.plan, target.region, outputs, bits)
                 except ProbeError as error:
                     subject = f"kvstore contents, read from {region}"
-                    gaps.append(Gap(target.region, subject, str(error), ("contents",)))
+                    gaps.append(Gap.of(target.region, subject, error, ("contents",)))
     return KvstoreFacts(trials=tuple(trials), contents=tuple(contents), gaps=tuple(gaps))
 
 
@@ -289,7 +289,7 @@ def _probe_tls(
 
     for pod, result in mesh.each(sources.values(), lambda pod: pod.region, attempt):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(pod.region, "TLS probes of remote kvstores", str(result), ("trials", "certificates")))
+            gaps.append(Gap.of(pod.region, "TLS probes of remote kvstores", result, ("trials", "certificates")))
             continue
         for target, kind, handshake in result:
             allowed, detail = classify_handshake(handshake)
@@ -331,6 +331,4 @@ def verify_kvstore_certificate(region: str, setting: KvstoreConfig, handshake: d
         result = verify_certificate(der, host, load_certificates(setting.ca_bundle), presented_chain(handshake))
     except ValueError as error:
         return DatastoreCertificate(region, seen_from, host, (), False, f"malformed certificate: {error}")
-    return DatastoreCertificate(
-        region, seen_from, host, result.names, result.verified, result.problem, result.issuer, result.not_after
-    )
+    return result.of_datastore(region, seen_from, host)

@@ -87,7 +87,7 @@ def observe_kvstore_clients(
             pods += ((region, pod) for pod in replicas)
     for (region, pod), result in mesh.each(pods, lambda item: item[0], lambda cluster, item: _query(cluster, item[1])):
         if isinstance(result, ProbeError):
-            gaps.append(_kvstoremesh_gap(region, str(result)))
+            gaps.append(_kvstoremesh_gap(region, result))
             continue
         connections, reports = result
         remotes += ((region, connection, reports[connection.name].error) for connection in connections)
@@ -100,8 +100,8 @@ def observe_kvstore_clients(
     return KvstoreClients(tuple(direct.values()), tuple(remotes), tuple(gaps))
 
 
-def _kvstoremesh_gap(region: str, reason: str) -> Gap:
-    return Gap(region, "KVStoreMesh", reason, ("remotes", *_DEPENDENT_PARTS))
+def _kvstoremesh_gap(region: str, error: ProbeError | str) -> Gap:
+    return Gap.of(region, "KVStoreMesh", error, ("remotes", *_DEPENDENT_PARTS))
 
 
 def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...], dict[str, TroubleshootReport]]:

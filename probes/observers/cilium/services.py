@@ -67,7 +67,7 @@ def observe_services(
 
     for region, result in mesh.each_region(observe):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "global services", str(result), ("services",)))
+            gaps.append(Gap.of(region, "global services", result, ("services",)))
         else:
             services += result
     return services, gaps

@@ -102,7 +102,7 @@ def create_global_service(
     objects, gaps = {}, []
     for pod, result in mesh.each(first_pods(probe_set.on_pods()), lambda pod: pod.region, create):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(pod.region, "the global test Service", str(result), (PART,)))
+            gaps.append(Gap.of(pod.region, "the global test Service", result, (PART,)))
         else:
             objects[pod.region] = result
     return GlobalTestService(kind, objects, tuple(gaps))
@@ -180,7 +180,7 @@ def probe_global_service(
     clients = first_pods(pod for pod in sources if pod.region in service.objects)
     for pod, result in mesh.each(clients, lambda pod: pod.region, connect):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(pod.region, "connections to the global test Service", str(result), (PART,)))
+            gaps.append(Gap.of(pod.region, "connections to the global test Service", result, (PART,)))
         else:
             trials.append(result)
     return trials, gaps

@@ -68,7 +68,7 @@ def probe_datastores(
 
     for pod, run in mesh.each(hosts, lambda pod: pod.region, connect):
         if isinstance(run, ProbeError):
-            gaps.append(Gap(pod.region, f"node {pod.node}: connections to other clusters", str(run), PARTS))
+            gaps.append(Gap.of_node(pod.region, pod.node, "connections to other clusters", run, PARTS))
             continue
         batch = run["batches"][0]
         rows = zip(chosen[pod.region, pod.node], column(batch, "outcome"), column(batch, "detail"), strict=True)

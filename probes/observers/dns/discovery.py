@@ -200,7 +200,9 @@ def _read_config_map(cluster: Cluster, namespace: str, source: KubeObject) -> Ku
             return {}
         if error.status == HTTPStatus.FORBIDDEN:
             remedy = f"check that dns.namespace is {namespace} and dns.config_maps lists {source['name']}"
-            raise ProbeError(f"{error}; {remedy}, and apply the output of `meshproof rbac`") from error
+            raise ProbeError(
+                f"{error}; {remedy}, and apply the output of `meshproof rbac`", error.gap_reason
+            ) from error
         raise
 
 

@@ -155,7 +155,7 @@ def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
     by_region: dict[str, DnsObjects] = {}
     for region, objects in mesh.each_region(lambda cluster: list_dns(cluster, plan)):
         if isinstance(objects, ProbeError):
-            gaps.append(Gap(region, "DNS configuration, servers and database pods", str(objects)))
+            gaps.append(Gap.of(region, "DNS configuration, servers and database pods", objects))
         else:
             by_region[region] = objects
             gaps += objects.gaps
@@ -210,7 +210,7 @@ def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...
 
     for region, config in mesh.each_region(read):
         if isinstance(config, ProbeError):
-            gaps.append(Gap(region, "DNS configuration", str(config)))
+            gaps.append(Gap.of(region, "DNS configuration", config))
         else:
             rules = zone_forwards(load_configuration(config))
             forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)
@@ -272,7 +272,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
                 for reason in unresolved
             ),
             *(
-                Gap(cluster.region, f"log of {pod['metadata']['name']}", str(log), ("servers",))
+                Gap.of(cluster.region, f"log of {pod['metadata']['name']}", log, ("servers",))
                 for pod, log in zip(servers, logs, strict=True)
                 if isinstance(log, ProbeError)
             ),
@@ -293,7 +293,7 @@ def _read_configurations(
             raise ProbeError(f"node_local_dns is {region.node_local_dns}, but no pod runs NodeLocal DNSCache")
         return read_configuration(cluster, dns), read_mounted_configuration(cluster, cache) if cache else None, []
     except ProbeError as error:
-        return None, None, [Gap(region.name, "DNS configuration", str(error), ("configurations",))]
+        return None, None, [Gap.of(region.name, "DNS configuration", error, ("configurations",))]
 
 
 def _fetch_log_errors(cluster: Cluster, pod: KubeObject, reload_s: float) -> tuple[str, ...] | ProbeError:
@@ -395,7 +395,7 @@ def _query_from_pods(
     plan = mesh.fleet.plan
     clients = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
     gaps = [
-        Gap(region, "DNS", probe_set.absence(region), ("responses",))
+        Gap.of(region, "DNS", probe_set.absence(region), ("responses",))
         for region in mesh.regions
         if region not in clients
     ]
@@ -412,7 +412,7 @@ def _query_from_pods(
     responses: list[DnsResponse] = []
     for pod, result in mesh.each(clients.values(), lambda pod: pod.region, run):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(pod.region, f"DNS queries from {pod.name}", str(result), ("responses",)))
+            gaps.append(Gap.of(pod.region, f"DNS queries from {pod.name}", result, ("responses",)))
         else:
             responses += result
     return tuple(responses), tuple(gaps)
@@ -631,9 +631,7 @@ def _resolve_in_database_pods(
     gaps: list[Gap] = []
     for member, result in mesh.each(members, lambda member: member.region, run):
         if isinstance(result, ProbeError):
-            gaps.append(
-                Gap(member.region, f"DNS lookups in {member.namespace}/{member.pod}", str(result), ("members",))
-            )
+            gaps.append(Gap.of(member.region, f"DNS lookups in {member.namespace}/{member.pod}", result, ("members",)))
             resolved.append(member)
         else:
             resolved.append(read_member(member, result.splitlines()))
@@ -680,7 +678,7 @@ def _find_namespaces(
     gaps: list[Gap] = []
     for region, result in mesh.each_region(find_existing):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "namespaces", str(result), ("namespaces",)))
+            gaps.append(Gap.of(region, "namespaces", result, ("namespaces",)))
         else:
             namespaces.append((region, result))
     return tuple(namespaces), tuple(gaps)
@@ -713,7 +711,7 @@ def _query_from_internet(mesh: Mesh, by_region: Mapping[str, DnsObjects]) -> tup
         if "error" in result:
             raise ProbeError(f"{vantages[0].name}: {result['error']}")
     except ProbeError as error:
-        return (), (Gap("", f"DNS queries from {vantages[0].name}", str(error), ("outside",)),)
+        return (), (Gap.of("", f"DNS queries from {vantages[0].name}", error, ("outside",)),)
     outcomes = [ProbeOutcome(response["outcome"]) for response in result["answers"]]
     rows = [target for target in targets for _ in range(2)]
     return tuple((*row, outcome) for row, outcome in zip(rows, outcomes, strict=True)), tuple(gaps)

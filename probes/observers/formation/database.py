@@ -18,7 +18,6 @@ from meshproof.kube.database import (
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
 from meshproof.model.fleet import Capability
-from meshproof.model.verdict import UNOBSERVED
 from meshproof.probes.database import large_rows
 from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
@@ -48,7 +47,7 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
                 else observe_without_login(mesh, tunnels)
             )
             if failure := tunnels.failure():
-                raise ExecFailed(failure.removeprefix(UNOBSERVED))
+                raise ExecFailed(failure)
         return replace(facts, large_rows=tuple(check_own_throughput(mesh, probe_set, row) for row in facts.large_rows))
 
     facts = mesh.cluster(mesh.regions[0]).policy.call(attempt)
@@ -72,7 +71,7 @@ def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) 
         except ProbeError as error:
             return replace(row, repetition=replace(row.repetition, control_failure=str(error)))
         if (seconds := time.monotonic() - started) > large_rows.TIMEOUT.total_seconds() / 2:
-            failure = f"{UNOBSERVED}the runner needs {seconds:.0f} s to exchange that much with a pod in {region}"
+            failure = f"the runner needs {seconds:.0f} s to exchange that much with a pod in {region}"
             return replace(row, repetition=replace(row.repetition, control_failure=failure))
     return row
 
@@ -114,7 +113,7 @@ def probe_second_init(mesh: Mesh, facts: Database) -> Database:
         pods = cluster.items(f"/api/v1/namespaces/{database.namespace(member.region)}/pods")
         members = select_database_pods(cluster, database, pods)
     except ProbeError as error:
-        return replace(facts, gaps=(*facts.gaps, Gap("", "a second init", str(error), ("init",))))
+        return replace(facts, gaps=(*facts.gaps, Gap.of("", "a second init", error, ("init",))))
     own, cluster_name = ClientContainer(member.pod, database.service, database.certificate_folder), ""
     for pod in (pod for pod in members if pod["metadata"]["name"] == member.pod):
         container, fact = database_container(pod["spec"], database), read_pod(member.region, pod, database)

@@ -81,7 +81,7 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
     tasks = [(region, parts) for region in mesh.regions for parts in readers]
     results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
     gaps = [
-        Gap(region, f"{' and '.join(parts)} of the database".replace("_", " "), str(result), parts)
+        Gap.of(region, f"{' and '.join(parts)} of the database".replace("_", " "), result, parts)
         for (region, parts), result in results
         if isinstance(result, ProbeError)
     ]

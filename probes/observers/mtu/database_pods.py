@@ -26,7 +26,7 @@ def observe_database_pods(mesh: Mesh, probe_set: ProbeSet) -> tuple[tuple[Databa
     if database is None or Capability.WORKLOAD_PROBES not in mesh.fleet.capabilities:
         return (), []
     listed = mesh.each_region(lambda cluster: list_members(cluster, database))
-    gaps = [Gap(region, "database pods", str(pods), PARTS) for region, pods in listed if isinstance(pods, ProbeError)]
+    gaps = [Gap.of(region, "database pods", pods, PARTS) for region, pods in listed if isinstance(pods, ProbeError)]
     regions = [[pod for pod in pods if pod.address] for _, pods in listed if not isinstance(pods, ProbeError)]
     peers = {
         pod: [others[index % len(others)] for others in regions if others and others is not pods]
@@ -38,7 +38,7 @@ def observe_database_pods(mesh: Mesh, probe_set: ProbeSet) -> tuple[tuple[Databa
         [item for item in peers.items() if item[1]], lambda item: item[0].region, partial(_measure, mesh, probe_set)
     )
     gaps += (
-        Gap(pod.region, f"MTU of {pod.name}", str(result), PARTS)
+        Gap.of(pod.region, f"MTU of {pod.name}", result, PARTS)
         for (pod, _), result in results
         if isinstance(result, ProbeError)
     )

@@ -215,7 +215,7 @@ class _EncapsulationObserver:
 
     def _add_gap(self, location: AgentHost, subject: str, error: object, *parts: str) -> None:
         name = location.name if isinstance(location, VantagePoint) else f"node {location.node}"
-        self.gaps.append(Gap(location.region, f"{name}: {subject}", str(error), parts))
+        self.gaps.append(Gap.of(location.region, f"{name}: {subject}", error, parts))
 
     @property
     def _capture_name(self) -> str:
@@ -394,7 +394,7 @@ class _EncapsulationObserver:
         nodes: list[Node] = []
         for region, items in self.mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes")):
             if isinstance(items, ProbeError):
-                self.gaps.append(Gap(region, "public addresses of nodes", str(items), ("external_hosts",)))
+                self.gaps.append(Gap.of(region, "public addresses of nodes", items, ("external_hosts",)))
             else:
                 nodes += (read_node(region, node) for node in items)
         return public_nodes(self.mesh.networks(), nodes)

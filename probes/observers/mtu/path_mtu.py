@@ -64,7 +64,9 @@ def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
         searches, lambda search: search[0].region, lambda cluster, search: _search_pmtu(cluster, *search)
     ):
         if isinstance(results, ProbeError):
-            gaps.append(Gap(source.region, f"{source.identity} on {source.node}: path MTU", str(results)))
+            gaps.append(
+                Gap.of(source.region, f"{source.identity} on {source.node}: path MTU", results, node=source.node)
+            )
         else:
             paths += (read_path(source, target, result) for target, result in zip(targets, results, strict=True))
     # A region's last node is usually not a route reflector.

@@ -48,8 +48,8 @@ def dry_run_policies(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
             admissions.append(
                 Admission(policy.region, policy.kind, policy.namespace, policy.name, None, message=str(result))
             )
-            gaps[policy.region, policy.kind] = Gap(
-                policy.region, f"dry runs of {policy.kind}", str(result), ("admissions",)
+            gaps[policy.region, policy.kind] = Gap.of(
+                policy.region, f"dry runs of {policy.kind}", result, ("admissions",)
             )
     return Policies((), (), admissions=tuple(admissions), gaps=tuple(gaps.values()))
 

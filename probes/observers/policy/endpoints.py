@@ -68,7 +68,7 @@ def discover_endpoints(mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -
     ipv6: list[str] = []
     for region, result in mesh.each_region(partial(_in_cluster, plan.policy, probe_set)):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, "workload pods and API server", str(result), ("trials",)))
+            gaps.append(Gap.of(region, "workload pods and API server", result, ("trials",)))
         else:
             members, has_ipv6 = result
             endpoints += members
@@ -154,7 +154,7 @@ def listening_in_database_pods(
         results = mesh.each(chosen, lambda each: each.participant.region, listen)
         started = {each: result for each, result in results if isinstance(result, FlowEndpoint)}
         gaps = [
-            Gap(each.participant.region, f"listeners in {each.participant.name}", str(result), ("trials",))
+            Gap.of(each.participant.region, f"listeners in {each.participant.name}", result, ("trials",))
             for each, result in results
             if each not in started
         ]

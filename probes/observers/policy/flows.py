@@ -216,12 +216,7 @@ def _try_once(
             index for index, output in runs.items() if isinstance(output, ProbeError) or output.control_failure
         ),
         gaps=tuple(
-            Gap(
-                endpoints[index].participant.region,
-                _gap_subject(endpoints[index]),
-                str(output),
-                ("trials",),
-            )
+            Gap.of(endpoints[index].participant.region, _gap_subject(endpoints[index]), output, ("trials",))
             for index, output in runs.items()
             if isinstance(output, ProbeError)
         ),

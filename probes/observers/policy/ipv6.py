@@ -22,7 +22,7 @@ def probe_ipv6(mesh: Mesh, ipv4: FlowMatrix) -> Enforcement:
     candidates = [each for each in ipv4.endpoints if each.listener_name or each.participant.ipv6_address]
     results = mesh.each(candidates, lambda each: each.participant.region, partial(_over_ipv6, mesh.fleet.plan))
     gaps = [
-        Gap(each.participant.region, f"IPv6 listeners of {each.participant.name}", str(result), ("trials",))
+        Gap.of(each.participant.region, f"IPv6 listeners of {each.participant.name}", result, ("trials",))
         for each, result in results
         if isinstance(result, ProbeError)
     ]

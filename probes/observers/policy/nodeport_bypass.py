@@ -56,7 +56,9 @@ def _skipped_gap(bypass: _Bypass, control: FlowTrial, unhealthy: frozenset[int])
         reason, part = f"could not be probed: {control.detail or 'the probe pod was unhealthy'}", "node-ports"
     else:
         reason, part = "are unreachable", CLOSED_NODE_PORTS
-    return Gap(region, f"NodePorts of node {node}", f"from pods of {bypass.source_region} they {reason}", (part,))
+    return Gap(
+        region, f"NodePorts of node {node}", f"from pods of {bypass.source_region} they {reason}", (part,), node=node
+    )
 
 
 def _bypasses(matrix: FlowMatrix) -> Iterator[_Bypass]:

@@ -109,7 +109,7 @@ def read_policies(mesh: Mesh) -> Policies:
         [
             *(result for _, result in results if isinstance(result, Policies)),
             *(
-                Policies((), (), gaps=(Gap(region, f"{part} of network policy", str(result), (part,)),))
+                Policies((), (), gaps=(Gap.of(region, f"{part} of network policy", result, (part,)),))
                 for (region, part), result in results
                 if isinstance(result, ProbeError)
             ),

@@ -175,7 +175,7 @@ def start_test_pods(
     expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
     selectors, locks = cache(pod_selectors), {region: Lock() for region in mesh.regions}
 
-    def create(cluster: Cluster, test_pod: PolicyPod) -> tuple[NodePorts, str]:
+    def create(cluster: Cluster, test_pod: PolicyPod) -> tuple[NodePorts, ApiError | None]:
         manifest = _manifest(mesh.fleet, policy, test_pod, probe_set.run, expires)
         with locks[cluster.region]:
             selectors(cluster, test_pod.pod.namespace).refuse(manifest["metadata"]["labels"])
@@ -184,12 +184,12 @@ def start_test_pods(
     gaps, created = [], []
     for test_pod, result in mesh.each(test_pods, lambda test_pod: test_pod.pod.region, create):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(test_pod.pod.region, f"{test_pod.role or 'no-role'} test pod", str(result)))
+            gaps.append(Gap.of(test_pod.pod.region, f"{test_pod.role or 'no-role'} test pod", result))
             continue
         node_ports, failure = result
         created.append(replace(test_pod, node_ports=node_ports))
         if failure:
-            gaps.append(Gap(test_pod.pod.region, "NodePorts", failure, (NODE_PORTS,)))
+            gaps.append(Gap.of(test_pod.pod.region, "NodePorts", failure, (NODE_PORTS,)))
     by_pod = {test_pod.pod.identity: test_pod for test_pod in created}
     running = []
     for region, outcome in mesh.each_region(
@@ -202,12 +202,16 @@ def start_test_pods(
         )
     ):
         if isinstance(outcome, ProbeError):
-            gaps.append(Gap(region, "policy test pods", str(outcome)))
+            gaps.append(Gap.of(region, "policy test pods", outcome))
             continue
         for pod, started in outcome:
             test_pod = by_pod[pod.identity]
-            if isinstance(started, str):
-                gaps.append(Gap(pod.region, f"{test_pod.role or 'no-role'} test pod on node {pod.node}", started))
+            if isinstance(started, ProbeError):
+                gaps.append(
+                    Gap.of(
+                        pod.region, f"{test_pod.role or 'no-role'} test pod on node {pod.node}", started, node=pod.node
+                    )
+                )
             else:
                 running.append(replace(test_pod, pod=started[0], listeners=started[1]))
     order = {test_pod.pod.identity: index for index, test_pod in enumerate(test_pods)}
@@ -299,7 +303,7 @@ def _start_all(
         lambda cluster, test_pod: _listen(cluster, test_pod.pod, unprivileged_ports(policy)),
     ):
         if isinstance(listeners, ProbeError):
-            missing.append(Gap(test_pod.pod.region, f"listeners of {test_pod.pod.name}", str(listeners)))
+            missing.append(Gap.of(test_pod.pod.region, f"listeners of {test_pod.pod.name}", listeners))
         else:
             clients.append(replace(test_pod, listeners=listeners))
     return PolicyPodSet(
@@ -316,9 +320,9 @@ def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tupl
     try:
         return (
             open_node_ports(cluster, test_pod.pod, created, test_pod.exposed_ports) if test_pod.exposed_ports else ()
-        ), ""
+        ), None
     except ApiError as error:
-        return (), str(error)
+        return (), error
 
 
 def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: PolicyPod, run: str, expires: str) -> KubeObject:

@@ -65,7 +65,7 @@ def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResul
     targets = {target for _, target in pairs if _may_listen(matrix.endpoints[target])}
     listeners = dict(mesh.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp)))
     gaps = [
-        Gap(matrix.region(target), "UDP sweep listeners", str(ports or "none could be opened"), ("sweeps",))
+        Gap.of(matrix.region(target), "UDP sweep listeners", ports or "none could be opened", ("sweeps",))
         for target, ports in listeners.items()
         if not _bound_ports(ports)
     ]
@@ -77,7 +77,7 @@ def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResul
     for (source, _target), result in mesh.each(pairs, lambda pair: matrix.region(pair[0]), run):
         if isinstance(result, ProbeError):
             name = matrix.endpoints[source].participant.name
-            gaps.append(Gap(matrix.region(source), f"sweeps from {name}", str(result), ("sweeps",)))
+            gaps.append(Gap.of(matrix.region(source), f"sweeps from {name}", result, ("sweeps",)))
         else:
             sweeps += result
     return SweepResults(tuple(sweeps), tuple(gaps))

@@ -65,7 +65,7 @@ def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_s
     attempts = map_concurrently(lambda each: each[2](mesh, probe_set, matrix, each[1]), planned, catch=ProbeError)
     for (subject, test_pod, _), result in attempts:
         if isinstance(result, ProbeError):
-            results.append(PropagationResults(gaps=(Gap(test_pod.pod.region, subject, str(result), ("changes",)),)))
+            results.append(PropagationResults(gaps=(Gap.of(test_pod.pod.region, subject, result, ("changes",)),)))
             continue
         endpoint, trials = result
         index = len(matrix.endpoints) + sum(len(each.endpoints) for each in results)
@@ -117,7 +117,7 @@ def _probe_recreated(
     try:
         running, gaps = start_test_pods(mesh, probe_set, [replacement], ports_to_probe(matrix.policy))
         if not running:
-            raise ProbeError(gaps[0].error)
+            raise ProbeError(gaps[0].error, gaps[0].reason)
         extended, target = _add_pod(matrix, running[0])
         denied, allowed = _flows(extended, target, ProbeMode.AFTER_RESTART)
         _await(mesh, extended, allowed[:1], passes=True, timeout=mesh.fleet.plan.budgets.pod_ready)

@@ -89,7 +89,7 @@ def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
     audited: list[tuple[str, IPv4Address]] = []
     for agent, result in query_agents(mesh, agents, commands, read):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(agent.region, f"node {agent.node}: pods of other clusters", str(result)))
+            gaps.append(Gap.of_node(agent.region, agent.node, "pods of other clusters", result))
             continue
         status, cached, in_audit = result
         audited += ((agent.region, address) for address in in_audit)

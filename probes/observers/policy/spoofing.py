@@ -59,7 +59,7 @@ def probe_spoofing(mesh: Mesh, matrix: FlowMatrix) -> TrialBatch:
     ):
         if isinstance(result, ProbeError):
             sender = matrix.endpoints[attempt.sender].participant
-            gaps.append(Gap(sender.region, f"spoofed packets from {sender.name}", str(result), (SPOOFING,)))
+            gaps.append(Gap.of(sender.region, f"spoofed packets from {sender.name}", result, (SPOOFING,)))
         else:
             trials.append(result)
     return TrialBatch(tuple(trials), gaps=tuple(gaps))

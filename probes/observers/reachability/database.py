@@ -75,7 +75,9 @@ def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
         lambda cluster, node: exchange_payloads(cluster, prober.pod(node), database_of(plan), targets[node]),
     ):
         if isinstance(result, ProbeError):
-            prober.gaps.append(Gap(node[0], f"database ports from node {node[1]}", str(result), ("database ports",)))
+            prober.gaps.append(
+                Gap.of(node[0], f"database ports from node {node[1]}", result, ("database ports",), node=node[1])
+            )
         else:
             exchanges += result
     sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
@@ -88,7 +90,7 @@ def _service_paths(mesh: Mesh, prober: PairProber) -> Iterator[ServicePath]:
     plan, database = mesh.fleet.plan, database_of(mesh.fleet.plan)
     for region, services in mesh.each_region(lambda cluster: cluster.items("/api/v1/services")):
         if isinstance(services, ProbeError):
-            prober.gaps.append(Gap(region, "the database's Service", str(services)))
+            prober.gaps.append(Gap.of(region, "the database's Service", services))
         elif database.sql_port in _client_ports(plan, region, region):
             specs = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in services}
             spec = specs.get((database.namespace(region), database.public_service), {})
@@ -177,7 +179,7 @@ def _members(mesh: Mesh, prober: PairProber) -> list[MemberPod]:
     members: list[MemberPod] = []
     for region, pods in mesh.each_region(lambda cluster: list_members(cluster, database_of(mesh.fleet.plan))):
         if isinstance(pods, ProbeError) or not pods:
-            prober.gaps.append(Gap(region, "database pods", str(pods or "there are none")))
+            prober.gaps.append(Gap.of(region, "database pods", pods or "there are none"))
         else:
             members += (pod for pod in pods if pod.address)
             prober.gaps += (Gap(region, f"pod {pod.name}", "it has no IP address") for pod in pods if not pod.address)

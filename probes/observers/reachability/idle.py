@@ -105,11 +105,11 @@ def observe_conntrack(mesh: Mesh, probe_set: ProbeSet) -> Conntrack:
         lambda cluster, pod: run_operation(cluster, pod, read, within=AGENT_TIMEOUT),
     ):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(pod.region, f"node {pod.node}: conntrack", str(result)))
+            gaps.append(Gap.of_node(pod.region, pod.node, "conntrack", result))
         elif not any(result["contents"]):
             untracked += 1
         elif not all(result["contents"]):
-            gaps.append(Gap(pod.region, f"node {pod.node}: conntrack", "some of its sysctls cannot be read"))
+            gaps.append(Gap.of_node(pod.region, pod.node, "conntrack", "some of its sysctls cannot be read"))
         else:
             entries, limit, timeout, loose = map(int, result["contents"])
             tables.append(ConntrackTable(pod.region, pod.node, entries, limit, timeout, bool(loose)))

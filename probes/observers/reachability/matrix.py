@@ -56,7 +56,7 @@ def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
 
     results = mesh.each(probe_set.on_pods(), lambda pod: pod.region, listen)
     gaps = (
-        Gap(pod.region, f"listeners of {pod.name}", str(result))
+        Gap.of(pod.region, f"listeners of {pod.name}", result)
         for pod, result in results
         if isinstance(result, ProbeError)
     )
@@ -153,7 +153,7 @@ def _run(cluster: Cluster, pod: ProbePod, targets: list[ProbePod]) -> AgentRun:
 def read_health(endpoint: int, run: AgentRun | ProbeError) -> AgentHealth:
     """Derive an agent's health from its result or error."""
     if isinstance(run, ProbeError):
-        return AgentHealth(endpoint, loopback_ok=False, error=str(run))
+        return AgentHealth(endpoint, loopback_ok=False, error=str(run), reason=run.gap_reason)
     return AgentHealth(endpoint, not run.control_failure, run.retries, run.control_failure)
 
 

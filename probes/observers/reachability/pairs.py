@@ -103,7 +103,9 @@ class PairProber:
         for lane, outcome in self._mesh.each(lanes, lambda lane: lane[0].region, run_lane):
             for pod, results in zip(lane, outcome if isinstance(outcome, list) else [outcome] * len(lane), strict=True):
                 if isinstance(results, ProbeError):
-                    self.gaps.append(Gap(pod.region, f"{purpose} from node {pod.node}", str(results), (purpose,)))
+                    self.gaps.append(
+                        Gap.of(pod.region, f"{purpose} from node {pod.node}", results, (purpose,), node=pod.node)
+                    )
                 else:
                     done.append((by_source[pod], results))
         return done
@@ -111,7 +113,10 @@ class PairProber:
     def failed(self, purpose: str, pair: NodePair, results: Results) -> bool:
         """Return whether one of the operations failed, and record that as a gap."""
         errors = [result["error"] for result in results if "error" in result]
-        self.gaps += (Gap(pair.source[0], f"{purpose} from node {pair.source[1]}", e, (purpose,)) for e in errors[:1])
+        self.gaps += (
+            Gap(pair.source[0], f"{purpose} from node {pair.source[1]}", e, (purpose,), node=pair.source[1])
+            for e in errors[:1]
+        )
         return bool(errors)
 
     def target(self, pair: NodePair, port: str) -> list[Any]:

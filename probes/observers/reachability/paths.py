@@ -33,7 +33,7 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     services: list[ServiceProbe] = []
     egress: list[EgressProbe] = []
     gaps = [
-        Gap(region, "ClusterIPs and egress", probe_set.absence(region))
+        Gap.of(region, "ClusterIPs and egress", probe_set.absence(region))
         for region in mesh.regions
         if region not in dns_clients
     ]
@@ -50,7 +50,7 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
         lambda cluster, pod: _run(cluster, pod, build_operations(plan, names if is_dns_client(pod) else None)),
     ):
         if isinstance(run, ProbeError):
-            gaps.append(Gap(pod.region, f"ClusterIPs and egress from {pod.name}", str(run)))
+            gaps.append(Gap.of(pod.region, f"ClusterIPs and egress from {pod.name}", run))
             continue
         if run.control_failure:
             gaps.append(Gap(pod.region, f"ClusterIPs and egress from {pod.name}", run.control_failure))

@@ -81,7 +81,7 @@ def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     # The region pairs do not depend on the nodes that lack a probe pod.
     gaps = [replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps]
     absent = set(mesh.regions) - {region for region, _ in prober.nodes()}
-    gaps += (Gap(region, "latency and throughput", probe_set.absence(region)) for region in sorted(absent))
+    gaps += (Gap.of(region, "latency and throughput", probe_set.absence(region)) for region in sorted(absent))
     return PathPerformance(tuple(summaries), tuple(gaps), tuple(rtts), tuple(samples), sent)
 
 

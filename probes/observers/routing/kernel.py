@@ -40,7 +40,7 @@ def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -
         hosts, lambda pod: pod.region, lambda cluster, pod: _read_node(cluster, pod, shared[pod.region], table)
     ):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(pod.region, f"node {pod.node}: kernel routes", str(result)))
+            gaps.append(Gap.of_node(pod.region, pod.node, "kernel routes", result))
         else:
             routes.append(((pod.region, pod.node), result[0]))
             links += result[1]

@@ -105,10 +105,10 @@ def observe_authentication(
     try:
         credentials = load_credentials(access or DatabaseAccess(user=NODE, ca_file=""), trusted)
     except OSError as error:
-        return (), (), (*gaps, Gap("", "credentials of the database", str(error), PARTS))
+        return (), (), (*gaps, Gap.of("", "credentials of the database", error, PARTS))
     sources = {pod.region: pod for pod in reversed(probe_set.clients())}
     gaps += [
-        Gap(region, "database login probes", probe_set.absence(region), PARTS)
+        Gap.of(region, "database login probes", probe_set.absence(region), PARTS)
         for region in mesh.regions
         if region not in sources
     ]
@@ -131,7 +131,7 @@ def observe_authentication(
     logins: list[Login] = []
     for pod, response in mesh.each(sources.values(), lambda pod: pod.region, work):
         if isinstance(response, ProbeError):
-            gaps.append(Gap(pod.region, "database login probes", str(response), PARTS))
+            gaps.append(Gap.of(pod.region, "database login probes", response, PARTS))
             continue
         for probe, result in zip(probes[pod.region], response["targets"], strict=True):
             if isinstance(probe, HandshakeProbe):

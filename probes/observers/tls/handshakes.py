@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from meshproof.model.facts import DatastoreCertificate
 from meshproof.probes.runtime.agent_client import Operation
 
 TIMEOUT_S = 10.0
@@ -133,6 +134,11 @@ class CertificateCheck:
     not_after: str
     problem: str
     verified: bool | None
+    out_of_date: bool
+
+    def of_datastore(self, region: str, seen_from: str, host: str) -> DatastoreCertificate:
+        """Return the result as a fact about the datastore of `region`."""
+        return DatastoreCertificate(region, seen_from, host, **vars(self))
 
 
 def presented_chain(result: Mapping[str, Any]) -> list[bytes] | None:
@@ -167,6 +173,7 @@ def verify_certificate(
         certificate.not_valid_after_utc.isoformat(),
         problem,
         None if undecided else not problem,
+        bool(_validity_error(certificate)),
     )
 
 

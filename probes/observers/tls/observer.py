@@ -48,7 +48,7 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
     gaps: list[Gap] = []
     for region, pods in mesh.each_region(lambda cluster: list_members(cluster, plan)):
         if isinstance(pods, ProbeError):
-            gaps.append(Gap(region, "database pods", str(pods), ("files", "presented", "logins")))
+            gaps.append(Gap.of(region, "database pods", pods, ("files", "presented", "logins")))
             continue
         members += pods
         if not pods:

@@ -73,7 +73,7 @@ def observe_secrets(
     gaps: list[Gap] = []
     for region, result in mesh.each_region(lambda cluster: read_secrets(cluster, plan, trusted)):
         if isinstance(result, ProbeError):
-            gaps.append(Gap(region, f"Secrets of namespace {plan.namespace(region)}", str(result), ("secrets",)))
+            gaps.append(Gap.of(region, f"Secrets of namespace {plan.namespace(region)}", result, ("secrets",)))
         else:
             entries += result[0]
             gaps += result[1]
@@ -99,7 +99,7 @@ def read_secrets(
                 certificates = describe_certificates(load_certificates(text), issuers)
                 key = key_fingerprint(text)
             except ValueError as error:
-                gaps.append(Gap(cluster.region, f"Secret {namespace}/{name}, {entry}", str(error), (part,)))
+                gaps.append(Gap.of(cluster.region, f"Secret {namespace}/{name}, {entry}", error, (part,)))
             else:
                 entries.append(
                     SecretEntry(
@@ -123,7 +123,7 @@ def observe_files(mesh: Mesh, members: Sequence[MemberPod]) -> tuple[tuple[Mount
     gaps: list[Gap] = []
     for member, output in mesh.each(members, lambda member: member.region, dump_files):
         if isinstance(output, ProbeError):
-            gaps.append(Gap(member.region, f"files in {member.namespace}/{member.name}", str(output), ("files",)))
+            gaps.append(Gap.of(member.region, f"files in {member.namespace}/{member.name}", output, ("files",)))
         else:
             pod_files, pod_gaps = parse_files(member, output)
             files += pod_files
@@ -142,7 +142,7 @@ def parse_files(member: MemberPod, output: str) -> tuple[list[MountedFile], list
             key = key_fingerprint(content)
         except ValueError as error:
             key = ""
-            gaps.append(Gap(member.region, f"{member.name}: {path}", str(error), ("files",)))
+            gaps.append(Gap.of(member.region, f"{member.name}: {path}", error, ("files",)))
         if content == UNREADABLE:
             gaps.append(
                 Gap(member.region, f"{member.name}: {path}", "not readable in the pod, or over 64 KiB", ("files",))

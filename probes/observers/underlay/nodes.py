@@ -145,7 +145,7 @@ def _probe_from_nodes(
         return read_run(pod, agent_run, specs, targets)
 
     return [
-        _NodeResult(gaps=(Gap(pod.region, f"node {pod.node}: the underlay", str(result)),))
+        _NodeResult(gaps=(Gap.of_node(pod.region, pod.node, "the underlay", result),))
         if isinstance(result, ProbeError)
         else result
         for pod, result in mesh.each(pods, lambda pod: pod.region, probe_node)
@@ -189,7 +189,7 @@ def read_run(
     """Parse a node's agent run. Each failed operation becomes a gap."""
     clock, files, probes = run.operations
     gaps = [
-        Gap(pod.region, f"node {pod.node}: {subject}", response["error"])
+        Gap.of_node(pod.region, pod.node, subject, response["error"])
         for subject, response in (("its clock", clock), ("kernel settings", files), ("paths and ports", probes))
         if "error" in response
     ]
@@ -342,7 +342,7 @@ def _probe_public_addresses(mesh: Mesh, inventory: Inventory, port_plan: PortPla
 
     for vantage, result in map_concurrently(probe_from, sources, catch=ProbeError):
         if isinstance(result, ProbeError):
-            gaps.append(Gap("", f"connections from {vantage.name}", str(result), ("outside",)))
+            gaps.append(Gap.of("", f"connections from {vantage.name}", result, ("outside",)))
         else:
             port_probes += result
             vantages.append(vantage.kind)

@@ -108,7 +108,7 @@ def maps(case):
         )
         routes, gaps = forwarding.effective_routes(mesh.plan, AGENT, kernel, tunnels), ()
     except ProbeError as error:
-        routes, gaps = (), (facts.Gap(AGENT.region, f"node {AGENT.node}: tunnel map", str(error)),)
+        routes, gaps = (), (facts.Gap.of_node(AGENT.region, AGENT.node, "tunnel map", error),)
     mesh.forwarding = replace(observed, routes=(*of_other_nodes(observed.routes), *routes), gaps=gaps)
     return mesh.judge
 

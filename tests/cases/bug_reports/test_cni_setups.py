@@ -11,6 +11,7 @@ from meshproof.analysis.parsers.cilium import parse_ipcache, parse_tunnels
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import BgpPeering, BgpSession, FibRoute, FilterSet, Gap, Routing, SecurityRule
 from meshproof.model.facts.encapsulation import EncapsulationFacts, EncryptionCapture
+from meshproof.model.facts.findings import node_gap
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import BgpTopology, Encapsulation, Encryption
 from meshproof.probes.observers.calico.configuration import read_identity
@@ -287,10 +288,9 @@ def test_only_routes_that_a_rule_selects_are_read():
 
 
 def test_gaps_match_whole_node_names():
-    gap = Gap("east", "node node-10: routes", "timeout")
-    assert gap.names_node("east", "node-10")
-    assert not gap.names_node("east", "node-1")
-    assert not gap.names_node("west", "node-10")
+    gaps = [Gap.of_node("east", name, "routes", f"timeout of {name}") for name in ("node-10", "node-1")]
+    assert node_gap(SimpleNamespace(region="east", name="node-1"), "routes", gaps).observed == "timeout of node-1"
+    assert node_gap(SimpleNamespace(region="west", name="node-1"), "routes", gaps).observed == "nothing was observed"
 
 
 def test_felix_variable_none_clears_the_list():

@@ -15,7 +15,7 @@ from tests.unit.analysis.world import remove_item, where
 
 PERFECT = perfect_cilium()
 NODE = "crdb-eastus-node2"
-AGENT_GAP = Gap("eastus", f"node {NODE}: agent", "exec: container not running")
+AGENT_GAP = Gap.of_node("eastus", NODE, "agent", "exec: container not running")
 
 
 def inconclusive(world):
@@ -163,7 +163,7 @@ def test_cluster_without_remotes_is_violated():
 def test_unparsed_agent_connections():
     world = PERFECT.edit("federation", "remotes", remove_item, where(node=NODE))
     assert verdicts(world)["NET-ROUTE-006"].outcome is Outcome.VIOLATED
-    world = world.add("federation", "gaps", Gap("eastus", f"node {NODE}: connections", "not understood", ("remotes",)))
+    world = world.add("federation", "gaps", Gap.of_node("eastus", NODE, "connections", "not understood", ("remotes",)))
     assert inconclusive(world) >= {"NET-ROUTE-006"}
 
 

@@ -95,7 +95,7 @@ def test_unobserved_facts_are_not_reported_as_removed():
     first, *rest = run.facts["routing"].sessions
 
     def with_gap(node):
-        return edited(run, "routing", sessions=tuple(rest), gaps=(Gap(first.region, f"node {node}: BGP", "timeout"),))
+        return edited(run, "routing", sessions=tuple(rest), gaps=(Gap.of_node(first.region, node, "BGP", "timeout"),))
 
     for other in (with_gap(first.node), replace(run, facts={}, plan=None)):
         for drift in (compare(run, other), compare(other, run)):

@@ -67,7 +67,11 @@ def test_unobserved_bgp_client_is_inconclusive():
     world = (
         HEALTHY.edit("routing", "sessions", remove_item, lambda s: s.node == "us-east-1-node-3")
         .edit("routing", "routes", remove_item, lambda r: r.node == "us-east-1-node-3")
-        .add("routing", "gaps", Gap("us-east-1", "node us-east-1-node-3: BGP sessions", "birdcl: connection refused"))
+        .add(
+            "routing",
+            "gaps",
+            Gap.of_node("us-east-1", "us-east-1-node-3", "BGP sessions", "birdcl: connection refused"),
+        )
     )
     results = verdicts(world)
     assert results["NET-ROUTE-005"].outcome is Outcome.INCONCLUSIVE

@@ -63,7 +63,7 @@ def test_an_unread_node_flips_no_verdict(profile, family):
     plan, facts, judged = recorded(profile)
     node, part = facts["inventory"].nodes[0], {"components": "datapaths", "underlay": "traces"}[family]
     remaining = tuple(item for item in getattr(facts[family], part) if getattr(item, "source", item).node != node.name)
-    gap = Gap(node.region, f"node {node.name}", "the stream broke", (part,))
+    gap = Gap(node.region, f"node {node.name}", "the stream broke", (part,), node=node.name)
     assert (
         flipped(plan, judged, family, facts | {family: replace(facts[family], **{part: remaining}, gaps=(gap,))}) == []
     )

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from meshproof.gathering.dry_run import check_admission, planned_pods
-from meshproof.kube.errors import FORBIDDEN, AdmissionError, ApiError
+from meshproof.kube.errors import AdmissionError, ApiError
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.probes.runtime import deploy
 from meshproof.provision.environment.file import load_environment
@@ -71,7 +71,7 @@ def test_refusal_names_the_key_without_retries(fleet_with, case):
     pod = dict(planned_pods(fleet, EAST, "a"))["hostNetwork probe"]
     with pytest.raises(AdmissionError, match=case["right"]) as caught:
         deploy.create(cluster, SimpleNamespace(namespace="meshproof"), pod)
-    assert FORBIDDEN not in str(caught.value)  # or the report would ask for an RBAC permission
+    assert caught.value.gap_reason is None  # or the report would ask for an RBAC permission
     with pytest.raises(OutageError, match=case["right"]):
         jobs.create_job(cluster, "meshproof", "job", pod)
     assert cluster.create.call_count == 2

@@ -258,7 +258,7 @@ def test_uncaptured_direction_is_inconclusive():
 
 
 def test_capture_gap_affects_only_capture_requirements():
-    gap = Gap(A.region, f"node {A.name}: capture", "Operation not permitted", ("captures",))
+    gap = Gap.of_node(A.region, A.name, "capture", "Operation not permitted", ("captures",))
     assert inconclusive(build_facts(gaps=(gap,))) == {"NET-MTU-004", "NET-MTU-005"}
 
 

@@ -153,7 +153,7 @@ def test_pull_failure_ends_the_wait_unless_transient(mesh, cluster, errors, fina
     statuses = [{"containerStatuses": [{"state": {"waiting": {"reason": r, "message": m}}}]} for r, m in errors]
     cluster.watch = lambda *_, **__: (("MODIFIED", pod | {"status": each}) for each in (*statuses, pod["status"]))
     [(_, result)] = deploy.start_when_ready(cluster, probe_set.pods[:1], "", timedelta(), lambda *_: "started")
-    assert ("probes.pull_secret to a Secret in namespace meshproof" if final else "started") in result
+    assert ("probes.pull_secret to a Secret in namespace meshproof" if final else "started") in str(result)
 
 
 def test_removes_only_pods_of_the_run(mesh, cluster):

@@ -11,6 +11,7 @@ import pytest
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ApiUnreachable, DeadlineExceeded, ExecFailed
 from meshproof.kube.retries import ATTEMPTS, RequestPolicy
+from meshproof.model.verdict import GapReason
 from meshproof.probes.runtime.agent_client import run_agent
 
 PODS = "/api/v1/namespaces/a/pods"
@@ -94,8 +95,9 @@ def test_throttled_watch_is_retried(api, cluster):
 )
 def test_throttled_exec_is_retried_until_the_timeout(api, cluster, waits, run):
     api.exec_status, api.headers = 429, {"Retry-After": "10"}
-    with pytest.raises(ExecFailed, match=r"^could not observe: us-east-1/b: exec refused with 429"):
+    with pytest.raises(ExecFailed, match=r"^us-east-1/b: exec refused with 429") as caught:
         run(cluster)
+    assert caught.value.gap_reason is GapReason.UNOBSERVED
     assert list(map(int, waits)) == [10, 10, 10]
 
 
