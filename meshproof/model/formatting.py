@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable
+from functools import cache
 from typing import TypeAlias, TypeVar
 
 from meshproof.model.plan import Plan
@@ -93,6 +94,7 @@ def missing_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[
     ]
 
 
+@cache
 def qualify_name(node: NodeKey) -> NodeRef:
     """Return the reference to a node."""
     return NodeRef(*node)

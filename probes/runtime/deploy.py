@@ -85,10 +85,9 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
     created_namespaces = []
-    for region, prepared in mesh.each_region(lambda cluster: _prepare(mesh.fleet, cluster)):
-        if isinstance(prepared, ProbeError):
-            gaps.append(Gap.of(region, "probe pods", prepared))
-            continue
+    for region, prepared in mesh.observe_regions(
+        lambda cluster: _prepare(mesh.fleet, cluster), gaps, "probe pods"
+    ).items():
         if prepared.namespace_created:
             created_namespaces.append(region)
         gaps += (
@@ -126,10 +125,9 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
         return probe_set
     ready: list[ProbePod] = []
     gaps = list(probe_set.gaps)
-    for region, outcome in mesh.each_region(lambda cluster: _start_region(cluster, probe_set, within)):
-        if isinstance(outcome, ProbeError):
-            gaps.append(Gap.of(region, "probe pods", outcome))
-            continue
+    for region, outcome in mesh.observe_regions(
+        lambda cluster: _start_region(cluster, probe_set, within), gaps, "probe pods"
+    ).items():
         for pod, listening in outcome:
             if isinstance(listening, ProbePod):
                 ready.append(listening)

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import CloudNetworks, Policies
+from meshproof.model.facts import CloudNetworks, Gap, Policies
 from meshproof.model.fleet import Fleet
 
 T = TypeVar("T")
@@ -111,6 +111,14 @@ class Mesh:
     def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
         """Run a task once per cluster, as `each` does."""
         return self.each(self.regions, lambda region: region, lambda cluster, _region: task(cluster))
+
+    def observe_regions(
+        self, task: Callable[[Cluster], R], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()
+    ) -> dict[str, R]:
+        """Run a task once per cluster, and return its results by region. Each failure adds a gap for `what`."""
+        results = self.each_region(task)
+        gaps += (Gap.of(region, what, each, parts) for region, each in results if isinstance(each, ProbeError))
+        return {region: each for region, each in results if not isinstance(each, ProbeError)}
 
     def cancel(self) -> None:
         """Abort the observers that use this mesh; see `Cluster.cancel`."""

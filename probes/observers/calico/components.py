@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.model.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.control_plane.workloads import read_workload
@@ -29,10 +29,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     components: list[Component] = []
     pools: dict[str, list[AddressPool]] = {}
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(_observe):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "Calico's components", result))
-            continue
+    for region, result in mesh.observe_regions(_observe, gaps, "Calico's components").items():
         components += result[0]
         pools[region] = result[1]
     kernels = observe_kernels(mesh, probe_set, NO_TABLE)

@@ -24,10 +24,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     overrides: list[NodeOverride] = []
     peerings: list[BgpPeering] = []
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(read_configuration):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "mesh configuration", result))
-            continue
+    for result in mesh.observe_regions(read_configuration, gaps, "mesh configuration").values():
         identities += result.identities
         overrides += result.node_overrides
         peerings += result.peerings

@@ -136,13 +136,8 @@ class _ClusterState:
 def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
     """Read configurations, Typha logs and RBAC permissions, then probe each API server from the other regions."""
     plan = mesh.fleet.plan
-    views: dict[str, _ClusterState] = {}
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(_observe):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "federation", result))
-        else:
-            views[region] = result
+    views = mesh.observe_regions(_observe, gaps, "federation")
     unread: dict[str, object] = {mesh_name(plan.region(gap.region)): gap.as_error() for gap in gaps}
     by_name = {mesh_name(plan.region(region)): view for region, view in views.items()}
     unread |= {name: NO_API_ADDRESS for name, view in by_name.items() if not view.api_addresses}

@@ -37,13 +37,8 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
 def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
     sets: list[tuple[NodeKey, Buckets[FilterSet]]] = []
     gaps: list[Gap] = []
-    pods: list[tuple[str, KubeObject]] = []
-    for region, result in mesh.each_region(calico_node_pods):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "Felix IP sets", result))
-        else:
-            pods += ((region, pod) for pod in result)
-
+    found = mesh.observe_regions(calico_node_pods, gaps, "Felix IP sets")
+    pods = [(region, pod) for region in found for pod in found[region]]
     shared = {region: SharedTable[FilterSet]() for region in mesh.regions}
     row = cache(FilterSet)  # nft prints all sets in one line, which no two nodes have in common
 

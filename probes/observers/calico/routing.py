@@ -38,13 +38,10 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     routes: list[tuple[NodeKey, Buckets[RibRoute]]] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
-    for region, result in mesh.each_region(calico_node_pods):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "BGP sessions and routes", result))
-        else:
-            if not result:
-                gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
-            pods += ((region, pod) for pod in result)
+    for region, result in mesh.observe_regions(calico_node_pods, gaps, "BGP sessions and routes").items():
+        if not result:
+            gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
+        pods += ((region, pod) for pod in result)
     shared = {region: SharedTable[RibRoute]() for region in mesh.regions}
     for (region, pod), state in mesh.each(
         pods, lambda item: item[0], lambda cluster, item: _read_node(cluster, item[1], shared[item[0]])

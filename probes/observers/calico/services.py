@@ -34,12 +34,7 @@ Backends = dict[tuple[str, str], set[IPv4Address]]
 def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
     """List the federated Services, attributing each backend to the cluster that has a pod with its address."""
     gaps: list[Gap] = []
-    federated: dict[str, Backends] = {}
-    for region, result in mesh.each_region(_federated_backends):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "federated services", result, (PART,)))
-        else:
-            federated[region] = result
+    federated = mesh.observe_regions(_federated_backends, gaps, "federated services", (PART,))
     if not any(federated.values()):
         return [], gaps
     owners: dict[IPv4Address, str] = {}

@@ -162,10 +162,8 @@ def all_agents(mesh: Mesh, what: str) -> tuple[list[AgentPod], list[Gap]]:
     """Return the agents of all regions, and a gap with the subject `what` for each region without any."""
     pods: list[AgentPod] = []
     gaps: list[Gap] = []
-    for region, agents in mesh.each_region(list_agents):
-        if isinstance(agents, ProbeError):
-            gaps.append(Gap.of(region, what, agents))
-        elif not agents:
+    for region, agents in mesh.observe_regions(list_agents, gaps, what).items():
+        if not agents:
             gaps.append(Gap(region, what, "no running cilium pod"))
         else:
             pods += agents

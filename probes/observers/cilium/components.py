@@ -34,12 +34,9 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     components: list[Component] = []
     configs: dict[str, dict[str, str]] = {}
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(_observe):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "Cilium's components", result))
-        else:
-            workloads, configs[region] = result
-            components += workloads
+    for region, result in mesh.observe_regions(_observe, gaps, "Cilium's components").items():
+        workloads, configs[region] = result
+        components += workloads
     links: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
     kernels = observe_kernels(mesh, probe_set, table=NO_TABLE)
     for link in kernels.links:

@@ -22,11 +22,10 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     identities: list[MeshIdentity] = []
     gaps: list[Gap] = []
     may_exec = Capability.CNI_AGENTS in mesh.fleet.effective_capabilities
-    for region, result in mesh.each_region(lambda cluster: _identities(cluster, may_exec=may_exec)):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "cluster name and id", result))
-        else:
-            identities += result
+    for result in mesh.observe_regions(
+        lambda cluster: _identities(cluster, may_exec=may_exec), gaps, "cluster name and id"
+    ).values():
+        identities += result
     forwards, dns_gaps = observe_forwards(mesh)
     return MeshConfiguration(tuple(identities), dns_forwards=forwards, gaps=tuple(gaps), dns_gaps=dns_gaps)
 

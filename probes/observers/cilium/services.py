@@ -65,11 +65,8 @@ def observe_services(
         result = global_services(cluster.region, declared, entries, owners)
         return [replace(service, keeps_stale_backends=not has_ttl) for service in result]
 
-    for region, result in mesh.each_region(observe):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "global services", result, ("services",)))
-        else:
-            services += result
+    for result in mesh.observe_regions(observe, gaps, "global services", ("services",)).values():
+        services += result
     return services, gaps
 
 

@@ -152,13 +152,8 @@ def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = mesh.fleet.plan
     gaps: list[Gap] = []
-    by_region: dict[str, DnsObjects] = {}
-    for region, objects in mesh.each_region(lambda cluster: list_dns(cluster, plan)):
-        if isinstance(objects, ProbeError):
-            gaps.append(Gap.of(region, "DNS configuration, servers and database pods", objects))
-        else:
-            by_region[region] = objects
-            gaps += objects.gaps
+    by_region = mesh.observe_regions(partial(list_dns, plan=plan), gaps, "DNS configuration, servers and database pods")
+    gaps += (gap for objects in by_region.values() for gap in objects.gaps)
     members = [member for objects in by_region.values() for member in objects.members]
     pods = first_on_each_node(probe_set)
     paths = service_paths(plan, by_region, [(pod.region, pod.node) for pod in pods])
@@ -208,12 +203,9 @@ def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...
             cluster, find_cluster_dns(cluster, mesh.fleet.plan.region(cluster.region).dns_address)
         )
 
-    for region, config in mesh.each_region(read):
-        if isinstance(config, ProbeError):
-            gaps.append(Gap.of(region, "DNS configuration", config))
-        else:
-            rules = zone_forwards(load_configuration(config))
-            forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)
+    for region, config in mesh.observe_regions(read, gaps, "DNS configuration").items():
+        rules = zone_forwards(load_configuration(config))
+        forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)
     return tuple(forwards), tuple(gaps)
 
 
@@ -674,14 +666,8 @@ def _find_namespaces(
     def find_existing(cluster: Cluster) -> tuple[str, ...]:
         return tuple(name for name in sorted(names) if cluster.has_namespace(name))
 
-    namespaces: list[tuple[str, tuple[str, ...]]] = []
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(find_existing):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "namespaces", result, ("namespaces",)))
-        else:
-            namespaces.append((region, result))
-    return tuple(namespaces), tuple(gaps)
+    return tuple(mesh.observe_regions(find_existing, gaps, "namespaces", ("namespaces",)).items()), tuple(gaps)
 
 
 InternetResults = tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...]

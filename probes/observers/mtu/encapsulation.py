@@ -32,7 +32,6 @@ from meshproof.model.facts import (
     EncapsulationFacts,
     Gap,
     Instance,
-    Node,
     PacketOrigin,
     ProbeOutcome,
     TunnelInterface,
@@ -391,12 +390,10 @@ class _EncapsulationObserver:
         ]
 
     def _public_nodes(self) -> list[Instance]:
-        nodes: list[Node] = []
-        for region, items in self.mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes")):
-            if isinstance(items, ProbeError):
-                self.gaps.append(Gap.of(region, "public addresses of nodes", items, ("external_hosts",)))
-            else:
-                nodes += (read_node(region, node) for node in items)
+        found = self.mesh.observe_regions(
+            lambda cluster: cluster.items("/api/v1/nodes"), self.gaps, "public addresses of nodes", ("external_hosts",)
+        )
+        nodes = [read_node(region, node) for region, items in found.items() for node in items]
         return public_nodes(self.mesh.networks(), nodes)
 
     def _send_operations(self, injections: Iterable[Injection], phase: str) -> dict[AgentHost, list[Operation]]:

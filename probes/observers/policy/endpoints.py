@@ -9,7 +9,6 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import Gap, Participant, PeerKind
 from meshproof.model.fleet import Capability
@@ -66,13 +65,12 @@ def discover_endpoints(mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -
     ]
     gaps: list[Gap] = []
     ipv6: list[str] = []
-    for region, result in mesh.each_region(partial(_in_cluster, plan.policy, probe_set)):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of(region, "workload pods and API server", result, ("trials",)))
-        else:
-            members, has_ipv6 = result
-            endpoints += members
-            ipv6 += [region] if has_ipv6 else []
+    for region, result in mesh.observe_regions(
+        partial(_in_cluster, plan.policy, probe_set), gaps, "workload pods and API server", ("trials",)
+    ).items():
+        members, has_ipv6 = result
+        endpoints += members
+        ipv6 += [region] if has_ipv6 else []
     endpoints += [
         FlowEndpoint(
             Participant(region.name, PeerKind.DNS, "cluster DNS", region.dns_address),

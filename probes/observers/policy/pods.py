@@ -192,18 +192,17 @@ def start_test_pods(
             gaps.append(Gap.of(test_pod.pod.region, "NodePorts", failure, (NODE_PORTS,)))
     by_pod = {test_pod.pod.identity: test_pod for test_pod in created}
     running = []
-    for region, outcome in mesh.each_region(
+    for outcome in mesh.observe_regions(
         lambda cluster: deploy.start_when_ready(
             cluster,
             [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region],
             probe_set.run,
             START_TIMEOUT,
             partial(listen_in_new_pod, ports=ports),
-        )
-    ):
-        if isinstance(outcome, ProbeError):
-            gaps.append(Gap.of(region, "policy test pods", outcome))
-            continue
+        ),
+        gaps,
+        "policy test pods",
+    ).values():
         for pod, started in outcome:
             test_pod = by_pod[pod.identity]
             if isinstance(started, ProbeError):

@@ -88,10 +88,10 @@ def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
 def _service_paths(mesh: Mesh, prober: PairProber) -> Iterator[ServicePath]:
     """Yield the path from every node to the ClusterIP of its region's Service for SQL clients, if it has one."""
     plan, database = mesh.fleet.plan, database_of(mesh.fleet.plan)
-    for region, services in mesh.each_region(lambda cluster: cluster.items("/api/v1/services")):
-        if isinstance(services, ProbeError):
-            prober.gaps.append(Gap.of(region, "the database's Service", services))
-        elif database.sql_port in _client_ports(plan, region, region):
+    for region, services in mesh.observe_regions(
+        lambda cluster: cluster.items("/api/v1/services"), prober.gaps, "the database's Service"
+    ).items():
+        if database.sql_port in _client_ports(plan, region, region):
             specs = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in services}
             spec = specs.get((database.namespace(region), database.public_service), {})
             # With the policy Local, a node without a database pod drops the connection by design.

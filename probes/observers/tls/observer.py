@@ -46,10 +46,9 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
         return Tls(at, gaps=(Gap("", "the database's CA", f"{source}: {exc}"),))
     members: list[MemberPod] = []
     gaps: list[Gap] = []
-    for region, pods in mesh.each_region(lambda cluster: list_members(cluster, plan)):
-        if isinstance(pods, ProbeError):
-            gaps.append(Gap.of(region, "database pods", pods, ("files", "presented", "logins")))
-            continue
+    for region, pods in mesh.observe_regions(
+        lambda cluster: list_members(cluster, plan), gaps, "database pods", ("files", "presented", "logins")
+    ).items():
         members += pods
         if not pods:
             error = f"Service {plan.service} has no pods"
