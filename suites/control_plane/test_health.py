@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from meshproof import RegionRef, requirement
+from meshproof import NodeRef, RegionRef, Subject, requirement
 from meshproof.analysis.cni_state import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -54,12 +54,12 @@ def test_components_are_healthy(plan: Plan, components: Components) -> Verdict:
     installed = [item for item in components.components if item.region in planned]
     present: defaultdict[str, set[str]] = defaultdict(set)
     for item in installed:
-        if not _is_node_agent(item):
+        if not item.node:
             present[item.name].add(item.region)
     observed_regions = {item.region for item in installed}
     incomplete = {gap.region for gap in components.gaps}
     violations = [
-        Finding(f"{item.name} in " + RegionRef(item.region), expected, observed, cause, _problem_layer(item))
+        Finding(_subject(item), expected, observed, cause, _problem_layer(item))
         for item in installed
         for expected, observed, cause in _health_problems(item)
     ]
@@ -78,15 +78,13 @@ def test_components_are_healthy(plan: Plan, components: Components) -> Verdict:
         expected="the CNI components are healthy in every cluster",
         examined=len(installed),
         what="CNI components",
-        measured=format_counts(f"{item.name.partition(' on ')[0]} {item.version}".strip() for item in installed),
+        measured=format_counts(f"{item.name} {item.version}".strip() for item in installed),
         violations=violations,
         gaps=[
             *gap_findings(components.gaps),
             *missing_region_gaps(plan, observed_regions, "its components"),
             *(
-                Finding(
-                    f"{item.name} in " + RegionRef(item.region), "a health status", item.message or "no status reported"
-                )
+                Finding(_subject(item), "a health status", item.message or "no status reported")
                 for item in installed
                 if item.healthy is None and item.ready is None
             ),
@@ -196,13 +194,15 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
     )
 
 
-def _is_node_agent(item: Component) -> bool:
-    return " on " in item.name
+def _subject(item: Component) -> str:
+    if item.node:
+        return Subject(f"{item.name} on {item.node} in {item.region}", NodeRef(item.region, item.node))
+    return f"{item.name} in " + RegionRef(item.region)
 
 
 def _health_problems(item: Component) -> list[tuple[str, str, str | None]]:
     message = f" ({item.message})" if item.message else ""
-    if item.desired == 0 and not _is_node_agent(item):
+    if item.desired == 0 and not item.node:
         return [("at least 1 replica", f"0 replicas desired{message}", "it is scaled to zero or selects no node")]
     if item.desired is not None and (item.ready or 0) < item.desired:
         observed = f"{item.ready or 0} of {item.desired} replicas ready{message}"
@@ -232,7 +232,7 @@ def _compare_versions(plan: Plan, components: Components) -> tuple[list[Finding]
     known = set()
     for item in components.components:
         if item.version:
-            by_name[item.name.partition(" on ")[0]][item.version].add(item.region)
+            by_name[item.name][item.version].add(item.region)
             known.add(item.region)
     violations: list[Finding] = []
     remarks: list[str] = []

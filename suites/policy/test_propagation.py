@@ -33,9 +33,6 @@ from meshproof.model.measurements import format_counts
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
-BEFORE = "before"
-"""Prefix of `FlowTrial.detail` for probes sent before the pod was labelled."""
-
 
 @requirement("NET-POL-001", needs=["policy"])
 def test_pods_without_a_role_connect(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
@@ -79,7 +76,9 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
         for flow in observed_flows(enforcement)
         if flow.trial.mode in (ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART)
     ]
-    after, unrepresentative = split_representative((flow for flow in flows if not _before_labelling(flow)), predictor)
+    after, unrepresentative = split_representative(
+        (flow for flow in flows if not flow.trial.before_labelling), predictor
+    )
     not_denied = [flow for flow in after if flow.result is FlowResult.PASSED and is_intended(intent, flow) is False]
     paths = working_paths(enforcement)
     blocked = [
@@ -94,7 +93,7 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
         or (flow.result is FlowResult.BLOCKED and is_intended(intent, flow) is False and flow.uncertainty)
         or (flow.result is FlowResult.BLOCKED and is_intended(intent, flow) and flow not in blocked)
     ]
-    failed_controls = [flow for flow in flows if _before_labelling(flow) and flow.result is not FlowResult.PASSED]
+    failed_controls = [flow for flow in flows if flow.trial.before_labelling and flow.result is not FlowResult.PASSED]
     required: dict[Hashable, str] = {
         (region.name, mode): f"a pod of {region.name} {text}"
         for region in plan.regions
@@ -125,10 +124,6 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
             *(f"not tested in {name}: {why}" for name, why in unused.items()),
         ),
     )
-
-
-def _before_labelling(flow: ObservedFlow) -> bool:
-    return flow.trial.mode is ProbeMode.LABELLED_LATER and flow.trial.detail.startswith(BEFORE)
 
 
 def _blocked_finding(group: list[ObservedFlow]) -> Finding:

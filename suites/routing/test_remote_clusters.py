@@ -120,9 +120,7 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
 @requirement("NET-ROUTE-005", needs=["tunnel-map"])
 def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that every Cilium agent is healthy and connected to its own cluster's control plane (NET-ROUTE-005)."""
-    agents = {
-        (item.region, item.name.partition(" on ")[2]): item for item in components.components if " on " in item.name
-    }
+    agents = {(item.region, item.node): item for item in components.components if item.node}
     nodes = planned_nodes(plan, inventory)
     known = [node for node in nodes if (node.region, node.name) in agents]
     unhealthy = [

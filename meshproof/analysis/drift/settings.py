@@ -154,8 +154,10 @@ def component_settings(facts: Components, _context: Context) -> Settings:
     """Yield the versions of the CNI's components."""
     for component in facts.components:
         if component.version:
-            name, _, node = component.name.partition(" on ")
-            yield Key(Category.VERSIONS, "components", component.region, node, name), component.version
+            yield (
+                Key(Category.VERSIONS, "components", component.region, component.node, component.name),
+                component.version,
+            )
 
 
 def database_settings(facts: Database, _context: Context) -> Settings:

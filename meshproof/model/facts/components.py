@@ -13,11 +13,12 @@ class Component:
     """The status of a CNI workload or agent in one cluster.
 
     Attributes:
-        name: such as "calico-node" or "tigerastatus/calico"; "cilium-agent on NODE" for a single agent.
+        name: such as "calico-node" or "tigerastatus/calico".
         healthy: the self-reported health; None if the component reports none.
         desired: desired replicas; None if it is not a workload.
         ready: ready replicas.
         version: "v3.24.5" or "1.16.5"; empty if unknown.
+        node: the node of a single agent; "" for a workload.
     """
 
     region: str
@@ -27,6 +28,7 @@ class Component:
     ready: int | None = None
     version: str = ""
     message: str = ""
+    node: str = ""
 
 
 @dataclass(frozen=True)

@@ -187,7 +187,7 @@ class ProbeMode(str, Enum):
     """In IP fragments."""
 
     LABELLED_LATER = "labelled-later"
-    """To a pod that was labelled while running; `detail` starts with "before" or "after"."""
+    """To a pod that was labelled while running."""
 
     ESTABLISHED = "established"
     """Over a connection that was established before the policy selected the pod."""
@@ -260,6 +260,7 @@ class FlowTrial:
         port: the destination port; 0 for ICMP.
         received: whether the target's listener recorded it; None if there is no listener or it could not be queried.
         control: whether the positive controls passed before and after; None if there are none.
+        before_labelling: with the mode `LABELLED_LATER`, whether the target did not have its labels yet.
     """
 
     source: int
@@ -271,6 +272,7 @@ class FlowTrial:
     received: bool | None = None
     control: bool | None = None
     detail: str = ""
+    before_labelling: bool = False
 
 
 @dataclass(frozen=True)

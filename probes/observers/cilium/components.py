@@ -66,7 +66,8 @@ def read_agent(agent: AgentPod, status: AgentStatus) -> Component:
     image = next((image_tag(container["image"]) for container in agent.pod["spec"]["containers"]), "")
     return Component(
         region=agent.region,
-        name=f"cilium-agent on {agent.node}",
+        name="cilium-agent",
+        node=agent.node,
         healthy=status.state in HEALTHY_STATES,
         version=status.version or image.removeprefix("v"),
         message="; ".join(messages),

@@ -18,7 +18,7 @@ from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutc
 from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
-from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.pods import (
     PolicyPod,
@@ -104,7 +104,7 @@ def _probe_relabelled(
             stop.set()
         outcome, detail = holding.result()
     established = FlowTrial(held.source, target, "TCP", port, outcome, ProbeMode.ESTABLISHED, detail=detail)
-    trials = (*_tag_trials(before, "before"), *_tag_trials(after, "after"), established)
+    trials = (*(replace(trial, before_labelling=True) for trial in before.trials), *after.trials, established)
     return extended.endpoints[target], trials
 
 
@@ -167,10 +167,6 @@ def _await(mesh: Mesh, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, passes:
         within=timeout,
         wait=POLL_WAIT,
     )
-
-
-def _tag_trials(batch: TrialBatch, phase: str) -> tuple[FlowTrial, ...]:
-    return tuple(replace(trial, detail=f"{phase}: {trial.detail}".rstrip(": ")) for trial in batch.trials)
 
 
 def _start_sink(cluster: Cluster, pod: ProbePod) -> int:

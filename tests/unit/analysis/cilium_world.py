@@ -310,7 +310,7 @@ def _components(mesh: _Mesh) -> Components:
             ),
             *(Component(region.name, "clustermesh-apiserver", True, 2, 2, "1.16.5") for region in mesh.plan.regions),
             *(
-                Component(node.region, f"cilium-agent on {node.name}", True, version="1.16.5", message="Ok")
+                Component(node.region, "cilium-agent", True, node=node.name, version="1.16.5", message="Ok")
                 for node in mesh.nodes
             ),
         ),

@@ -104,7 +104,7 @@ ROUTES = [
         "agent without its API server",
         components(
             lambda c: replace(c, healthy=False, message="Kubernetes: Failure: connection refused"),
-            name=f"cilium-agent on {NODE}",
+            node=NODE,
         ),
         ("NET-ROUTE-005", "MESH-CP-001"),
         (NODE, "Kubernetes: Failure", "receives no updates"),

@@ -48,7 +48,7 @@ def test_unresponsive_agent():
 
 
 def test_missing_agent_status():
-    world = PERFECT.edit("components", "components", remove_item, where(name=f"cilium-agent on {NODE}")).edit(
+    world = PERFECT.edit("components", "components", remove_item, where(node=NODE)).edit(
         "components", "datapaths", remove_item, where(node=NODE)
     )
     assert inconclusive(world) == {"NET-ROUTE-005", "MESH-CP-014", "MESH-CP-017"}

@@ -416,7 +416,7 @@ def deployed(make_mesh, make_cluster):
         for on_host in (False, True):
             address = IPv4Address(f"127.1.{number}.{2 if on_host else 1}")
             pod = ProbePod(cluster.region, f"n{number}", "meshproof", f"{run}-{number}-{on_host}", on_host, address)
-            pods.append(deploy._start_listeners(cluster, pod=pod, ttl=timedelta(seconds=30)).pod)
+            pods.append(deploy._start_listeners(cluster, pod=pod, ttl=timedelta(seconds=30)))
     yield make_mesh(*clusters), ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", tuple(pods))
     for pod in pods:
         clusters[0].local.run({"op": "stop", "name": pod.listener_name})

@@ -362,7 +362,7 @@ def test_relabelling_needs_prior_control():
     facts = change(
         enforcement(),
         "trials",
-        lambda trial: trial.detail.startswith("before"),
+        lambda trial: trial.before_labelling,
         outcome=ProbeOutcome.DROPPED,
         received=False,
     )

@@ -309,7 +309,8 @@ def test_missing_workload_and_unhealthy_agent(cilium_mesh, make_cluster):
     assert (facts["cilium"].healthy, facts["cilium"].desired) == (False, 0)
     assert (facts["clustermesh-apiserver"].desired, facts["clustermesh-apiserver"].ready) == (2, 1)
     assert facts["clustermesh-apiserver"].version == "v1.16.5"
-    assert (facts["cilium-agent on e1"].healthy, facts["cilium-agent on e1"].version) == (False, "1.16.5")
+    agent = facts["cilium-agent"]
+    assert (agent.node, agent.healthy, agent.version) == ("e1", False, "1.16.5")
 
 
 def test_reads_datapath():
