@@ -15,10 +15,11 @@ from meshproof.lab.cluster.manifests import (
     TOLERATE_ALL,
     WorkloadSpec,
     config_map,
+    service_account,
     stateful_set,
     volume_claim,
 )
-from meshproof.lab.database import dcs, rbac, standin
+from meshproof.lab.database import dcs, standin
 from meshproof.lab.database.certificates import DCS_CLIENT_SECRET
 from meshproof.lab.database.patroni import configuration
 from meshproof.lab.kube.objects import KubeObject
@@ -121,8 +122,15 @@ def _patroni_objects(
         dcs_endpoint=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
         folders=standin.member_paths(DATA_FOLDER),
     )
+    budget = {
+        "apiVersion": "policy/v1",
+        "kind": "PodDisruptionBudget",
+        "metadata": {"name": f"{plan.service}-budget", "namespace": namespace, "labels": dict(_LABELS)},
+        "spec": {"maxUnavailable": 1, "selector": {"matchLabels": dict(_LABELS)}},
+    }
     return [
-        *rbac.objects(plan, region.name),
+        service_account(namespace, plan.service_account),
+        budget,
         config_map(namespace, plan.service, {standin.CONFIGURATION.name: yaml.safe_dump(member, sort_keys=False)}),
         *dcs.objects(topology, region, plan, dcs_node),
     ]

@@ -37,7 +37,7 @@ _STALE_PORT = 32123
 _OPENED_PORT = 30053
 _UNREACHABLE_RESOLVER = "198.51.100.99"
 
-_ZONE_UNRESOLVED = frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-008", "NET-DNS-014"})
+_ZONE_UNRESOLVED = frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-014"})
 """Affected when queries for a remote zone fail immediately."""
 
 _ZONE_TIMES_OUT = _ZONE_UNRESOLVED | {"NET-DNS-005", "NET-DNS-010", "NET-DNS-013"}
@@ -215,15 +215,6 @@ def _corefiles(lab: LabTopology) -> Iterator[Fault]:
         confirm=_unresolved(second, _pod_fqdn(second)),
         follows=_ZONE_TIMES_OUT | {"NET-DNS-011", "NET-DNS-016"},
     )
-    typo = _misspell(third.name)
-    yield _fault(
-        "zone-typo",
-        f"{second.name} misspells the zone of {third.name} as {typo!r}",
-        "NET-DNS-003",
-        EditCorefile(second, lambda text: text.replace(_zone(third), f"{typo}.{DOMAIN}")),
-        confirm=_unresolved(second, _pod_fqdn(third)),
-        follows=_ZONE_UNRESOLVED | {"NET-DNS-001"},
-    )
     yield _fault(
         "extra-brace",
         f"the Corefile of {second.name} has an extra closing brace; the servers keep the previous one",
@@ -267,11 +258,11 @@ def _corefiles(lab: LabTopology) -> Iterator[Fault]:
     yield _fault(
         "private-names-shared",
         f"{second.name} forwards the zone of kube-system to {third.name}",
-        "NET-DNS-018",
+        "NET-DNS-001",
         EditCorefile(second, _add_block(f"kube-system.{DOMAIN}", _upstream_addresses(lab, third))),
         # The name of kube-dns is forwarded too, so it no longer identifies the responding cluster.
         confirm=_query_returns(second, f"kube-dns.kube-system.{DOMAIN}", lambda response: response.startswith("0 1")),
-        follows={"NET-DNS-001", "NET-DNS-003", "NET-POD-008"},
+        follows={"NET-POD-008"},
     )
 
 
@@ -317,7 +308,7 @@ def _upstreams(lab: LabTopology) -> Iterator[Fault]:
         f"{node.name}, one upstream for the zone of {third.name}, does not respond",
         "NET-DNS-005",
         drop_on_node(node, f"ip daddr {node.address} udp dport {third.dns_port}", "prerouting"),
-        follows={"NET-DNS-006", "NET-DNS-008", "NET-DNS-010", "NET-DNS-014", "NET-DNS-016"},
+        follows={"NET-DNS-006", "NET-DNS-010", "NET-DNS-014", "NET-DNS-016"},
     )
     yield _fault(
         "one-upstream-only",
@@ -413,9 +404,9 @@ def _pod_records(lab: LabTopology) -> Iterator[Fault]:
         "duplicate-pod-record",
         f"a stale EndpointSlice gives cockroachdb-0 in {region.name} a second A record",
         "NET-DNS-006",
-        _add_stale_endpoint(region, hostname="cockroachdb-0"),
+        _add_stale_endpoint(region),
         confirm=_query_returns(region, _pod_fqdn(region), lambda response: response == "0 2"),
-        follows={"NET-DNS-007", "NET-DNS-008"},
+        follows={"NET-DNS-007"},
     )
     yield _fault(
         "search-list-broken",
@@ -423,13 +414,6 @@ def _pod_records(lab: LabTopology) -> Iterator[Fault]:
         "NET-DNS-007",
         Patch(region.name, stateful_set, {"spec": {"template": {"spec": {"dnsPolicy": "Default"}}}}),
         confirm=all_of(field_equals(region.name, pod, ("spec", "dnsPolicy"), "Default"), running),
-    )
-    yield _fault(
-        "stale-headless-endpoint",
-        f"the headless Service of {region.name} lists an address that no database pod has",
-        "NET-DNS-008",
-        _add_stale_endpoint(region),
-        confirm=_query_returns(region, f"cockroachdb.{_zone(region)}", lambda response: response == "0 2"),
     )
     yield _fault(
         "unready-pods-unpublished",
@@ -440,25 +424,21 @@ def _pod_records(lab: LabTopology) -> Iterator[Fault]:
     yield _fault(
         "wrong-subdomain",
         f"the subdomain of a database pod in {region.name} is not the headless Service",
-        "NET-DNS-019",
+        "NET-DNS-007",
         Recreate(region.name, stateful_set, {"serviceName": plan.public_service}),
         confirm=all_of(field_equals(region.name, pod, ("spec", "subdomain"), plan.public_service), running),
-        follows={"NET-DNS-006", "NET-DNS-007", "NET-DNS-008"},
+        follows={"NET-DNS-006"},
     )
 
 
-def _misspell(name: str) -> str:
-    """Transpose two letters, as in "northeurpoe"."""
-    return name.replace("west", "wset") if "west" in name else f"{name[:-3]}{name[-2]}{name[-3]}{name[-1]}"
-
-
-def _add_stale_endpoint(region: LabRegion, **fields: str) -> Create:
+def _add_stale_endpoint(region: LabRegion) -> Create:
+    endpoint = {"addresses": [str(region.nodes[-1].block[-2])], "hostname": "cockroachdb-0"}
     manifest = {
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {"name": "stray", "labels": {"kubernetes.io/service-name": "cockroachdb"}},
         "addressType": "IPv4",
-        "endpoints": [{"addresses": [str(region.nodes[-1].block[-2])], "conditions": {"ready": True}, **fields}],
+        "endpoints": [endpoint | {"conditions": {"ready": True}}],
         "ports": [{"name": "grpc", "port": 26257, "protocol": "TCP"}],
     }
     return Create(region.name, f"/apis/discovery.k8s.io/v1/namespaces/{region.name}/endpointslices", manifest)

@@ -35,7 +35,7 @@ from meshproof.model.plan import DatabasePlan
 
 Issuer = Callable[[Control], IssuedCertificate]
 
-_LOGIN_FAILS = ids("DB-FORM", 1, 2, 3, 9, 10, 11, 12, 14, 18, 22) | SQL_WRITES
+_LOGIN_FAILS = ids("DB-FORM", 1, 2, 3, 9, 10, 11, 14, 18, 22) | SQL_WRITES
 """Affected when root cannot log in to the database in one region."""
 
 _TRUST_RULES = """\
@@ -84,10 +84,10 @@ def _certificates(lab: LabTopology) -> Iterator[Fault]:
     yield database_fault(
         "tls-advertised-name-missing",
         f"the database in {second.name} serves a certificate without SANs for its pods",
-        "SEC-TLS-005",
+        "SEC-TLS-004",
         *_serve(second, partial(issue, names=[name for name in names if not name.startswith("*.")])),
         confirm=query_returns("SHOW ssl_cert_file", f"{_SERVED}.crt", second.name),
-        follows=_LOGIN_FAILS | {"SEC-TLS-004", "SEC-TLS-006"},
+        follows=_LOGIN_FAILS | {"SEC-TLS-006"},
     )
     yield database_fault(
         "tls-expired-certificate-served",
@@ -157,7 +157,7 @@ def _keys(lab: LabTopology) -> Iterator[Fault]:
     yield database_fault(
         "tls-root-key-mounted",
         f"the database pod in {first.name} has the client key of root",
-        "SEC-TLS-011",
+        "SEC-TLS-008",
         SyncVolumes(first.name, pods, add_key(plan.node_secret, "client.root.key", "root-key.pem")),
         confirm=succeeds_in_container(first.name, f"test -e {plan.certificate_folder}/client.root.key"),
         layer=Layer.HYGIENE,
@@ -186,7 +186,7 @@ def _authentication(lab: LabTopology) -> Iterator[Fault]:
         f"the database console in {first.name} serves plain HTTP to other regions",
         "SEC-TLS-002",
         *serve_plaintext_console(database_of(lab.plan), first, (second, third)),
-        follows=ids("DB-FORM", 1, 10, 19) | {"SEC-TLS-005"},
+        follows=ids("DB-FORM", 1, 4, 10) | {"SEC-TLS-004"},
     )
     yield database_fault(
         "tls-root-without-credentials",

@@ -20,3 +20,15 @@ def planned_sans(plan: Plan, region: str) -> tuple[str, ...]:
     suffixes = ("", f".{database.namespace(region)}", f".{database.zone(region)}")
     names = (f"{name}{suffix}" for name in (database.public_service, f"*.{database.service}") for suffix in suffixes)
     return tuple(dict.fromkeys(("localhost", *names, database.pod_fqdn(region, "*"))))
+
+
+def chains_to(chain: tuple[Certificate, ...], anchors: set[str]) -> bool:
+    """Return whether a chain (leaf first) is signed by one of the trust anchors, given as `Certificate.key`."""
+    signers = {certificate.key: certificate for certificate in chain}
+    certificate, visited = chain[0], set[str]()
+    while certificate.key not in visited:
+        if certificate.issuer_key in anchors:
+            return True
+        visited.add(certificate.key)
+        certificate = signers.get(certificate.issuer_key, certificate)
+    return False

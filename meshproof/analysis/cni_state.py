@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 
 from meshproof.model.facts import Federation, Node, RemoteCluster
@@ -15,18 +14,6 @@ NEEDS_CONTROLLER = "needs the federated services controller: no cluster populate
 
 ETCD_ROLE = "node-role.kubernetes.io/etcd"
 
-FLANNEL_ANNOTATION = "flannel.alpha.coreos.com/"
-K3S_ARGUMENTS = "k3s.io/node-args"
-"""The annotation that holds a k3s node's command-line arguments as JSON."""
-
-K3S_REQUIRED = (
-    (re.compile(r'--flannel-backend(=|", ?")none"'), "Flannel is enabled", "--flannel-backend=none"),
-    (
-        re.compile(r'--disable-network-policy(=true)?"(?!, ?"false")'),
-        "the k3s policy controller is enabled",
-        "--disable-network-policy",
-    ),
-)
 
 # Likely causes by substring of an etcd client or Go network error, most specific first.
 _CAUSES = (
@@ -35,8 +22,8 @@ _CAUSES = (
         "the client certificate is missing, has expired or is from a CA that the datastore distrusts",
     ),
     ("x509", "the server certificate is from an untrusted CA or lacks the SAN"),
-    ("certificate", "the server or client certificate was rejected: see MESH-CP-006 and MESH-CP-007"),
-    ("authentication handshake", "the TLS handshake failed: see MESH-CP-006 and MESH-CP-007"),
+    ("certificate", "the server or client certificate was rejected: see MESH-CP-006"),
+    ("authentication handshake", "the TLS handshake failed: see MESH-CP-006"),
     ("permission denied", "the remote user lacks its role in the datastore"),
     ("connection refused", "the datastore is down or listens on another port"),
     ("no such host", "the datastore's host name has no hostAliases entry or DNS record"),

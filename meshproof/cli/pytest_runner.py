@@ -19,7 +19,7 @@ REPORT_OPTIONS = (
         ["--requirement"],
         metavar="ID|AREA",
         multiple=True,
-        help="Check only this requirement (NET-ADDR-003) or area (NET-ADDR). Repeatable.",
+        help="Check only this requirement (NET-ADDR-005) or area (NET-ADDR). Repeatable.",
     ),
     click.Option(
         ["--gate"], type=click.Choice(["must", "all"]), help="With all, SHOULD requirements decide the exit code too."

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from enum import Enum
 from functools import cache, partial
 from graphlib import TopologicalSorter
@@ -152,10 +152,23 @@ class FailureMode:
 
 @dataclass(frozen=True)
 class Catalogue:
-    """All requirements in report order, and the failure modes by name."""
+    """All requirements in report order, and the failure modes by name.
+
+    Attributes:
+        merged: by former id, the requirement that now covers it.
+        retired: by former id, why it is no longer verified.
+    """
 
     requirements: tuple[Requirement, ...]
     failure_modes: Mapping[str, FailureMode]
+    merged: Mapping[str, str] = field(default_factory=dict)
+    retired: Mapping[str, str] = field(default_factory=dict)
+
+    def describe_former(self, name: str) -> str | None:
+        """Say what became of a former id, as in "was merged into NET-POD-002"; None for any other name."""
+        if name in self.merged:
+            return f"was merged into {self.merged[name]}"
+        return f"was retired. {self.retired[name].removesuffix('.')}" if name in self.retired else None
 
     def get(self, requirement: str) -> Requirement:
         """Return the requirement with this id.
@@ -166,6 +179,8 @@ class Catalogue:
         for candidate in self.requirements:
             if candidate.id == requirement:
                 return candidate
+        if former := self.describe_former(requirement):
+            raise CatalogueError(f"{requirement} {former}")
         raise CatalogueError(f"there is no requirement {requirement}{did_you_mean(requirement, self._ids())}")
 
     def select(self, selectors: Iterable[str]) -> tuple[Requirement, ...]:
@@ -177,6 +192,8 @@ class Catalogue:
         names = tuple(selectors)
         areas = {requirement.area for requirement in self.requirements}
         for name in names:
+            if former := self.describe_former(name):
+                raise CatalogueError(f"{name} {former}")
             if name not in areas and name not in self._ids():
                 raise CatalogueError(
                     f"{name} is neither a requirement nor an area{did_you_mean(name, self._ids() | areas)}"
@@ -210,7 +227,9 @@ def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
             raise CatalogueError(f"{folder}/requirements.yaml: area: the suite {other.suite} has {other.area} too")
         requirements += area
     modes = index["failure_modes"]
-    return Catalogue(tuple(_link(folders, requirements, modes)), modes)
+    return Catalogue(
+        tuple(_link(folders, requirements, modes)), modes, index.get("merged", {}), index.get("retired", {})
+    )
 
 
 def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[Requirement]:
@@ -307,10 +326,11 @@ _text = partial(_typed, str)
 _INDEX: _Parsers = {
     "areas": _names,
     "failure_modes": _failure_modes,
+    **dict.fromkeys(("merged", "retired"), partial(_typed, dict)),
     "commands": lambda data: {name: _names(templates) for name, templates in _typed(dict, data).items()},
 }
 _AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}
-_METHOD: _Parsers = {field.name: _text for field in fields(Method)}
+_METHOD: _Parsers = {each.name: _text for each in fields(Method)}
 _ENTRY: _Parsers = {
     "severity": Severity,
     "level": Level,

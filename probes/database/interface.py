@@ -93,7 +93,7 @@ class DatabaseAdapter(Protocol):
         Failed queries become gaps; unlisted pods raise ProbeError.
         """
 
-    def prepare(self, keys: Sequence[str]) -> str:
+    def prepare(self) -> str:
         """Create fresh workload tables in a dedicated database that is configured to survive a region failure.
 
         Returns:

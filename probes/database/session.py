@@ -18,15 +18,15 @@ import psycopg
 from psycopg import generators, waiting
 from psycopg.abc import PQGen, PQGenConn
 from psycopg.conninfo import make_conninfo
-from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, PGconn, PollingStatus, TransactionStatus, abc
+from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, PGconn, PollingStatus, abc
 
 from meshproof.analysis.formation.refusals import THROTTLED
-from meshproof.analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
+from meshproof.analysis.history.outcome import SqlFailure, classify_result
 from meshproof.kube.redaction import register
-from meshproof.model.facts.operation import READS, OperationResult, OperationType
+from meshproof.model.facts.operation import MISMATCH, READS, OperationResult, OperationType
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
-from meshproof.probes.database.workload import BEGIN, COMMIT, ROLLBACK, Rows, SqlScript, Statement, build_script
+from meshproof.probes.database.workload import STATEMENTS, Rows, bind
 
 T = TypeVar("T")
 
@@ -149,9 +149,13 @@ class SqlSession:
             )
         self.notices.clear()
         self._connection.deadline = time.monotonic() + within.total_seconds()
-        sql = build_script(act, key, value)
-        read = act in READS
-        return self._run_transaction(sql, read) if len(sql.statements) > 1 else self._run_autocommit(sql, read)
+        try:
+            cursor = self._connection.execute(STATEMENTS[act], bind(act, key, value))
+        except psycopg.Error as error:
+            return self._build_response(self._classify_error(error), act in READS)
+        if act is OperationType.COMPARE_AND_SET and not cursor.rowcount:
+            return OperationResponse(OperationResult.FAILED, message=MISMATCH, node=self.node)
+        return self._build_response(None, act in READS, tuple(int(row[0]) for row in cursor) if act in READS else ())
 
     def query(self, text: str, values: tuple[Any, ...] = (), *, within: timedelta) -> Rows:
         """Run a statement and return its rows, if any.
@@ -205,57 +209,6 @@ class SqlSession:
     def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
         self.notices += filter(None, (notice.message_primary, notice.message_detail))
 
-    def _run_autocommit(self, sql: SqlScript, read: bool) -> OperationResponse:
-        [statement] = sql.statements
-        try:
-            row_count, rows = self._execute(statement)
-        except psycopg.Error as error:
-            return self._build_response(TransactionPhase.COMMIT, self._classify_error(error), read)
-        if statement.no_rows_error and not row_count:
-            return OperationResponse(OperationResult.FAILED, message=statement.no_rows_error, node=self.node)
-        return self._build_response(TransactionPhase.COMMIT, None, read, sql.decode(rows))
-
-    def _run_transaction(self, sql: SqlScript, read: bool) -> OperationResponse:
-        rows: Rows = []
-        try:
-            self._connection.execute(BEGIN)
-            for statement in sql.statements:
-                row_count, rows = self._execute(statement)
-                if statement.no_rows_error and not row_count:
-                    self._roll_back()
-                    broken = self._connection.closed
-                    return OperationResponse(
-                        OperationResult.FAILED, message=statement.no_rows_error, node=self.node, broken=broken
-                    )
-        except psycopg.Error as error:
-            problem = self._classify_error(error)
-            self._roll_back()
-            return self._build_response(TransactionPhase.BEFORE_COMMIT, problem, read)
-        try:
-            status = self._connection.execute(COMMIT).statusmessage
-        except psycopg.Error as error:
-            problem = self._classify_error(error)
-            self._roll_back()
-            return self._build_response(TransactionPhase.COMMIT, problem, read)
-        if status != COMMIT:
-            return self._build_response(
-                TransactionPhase.BEFORE_COMMIT, SqlFailure("25P02", f"COMMIT returned {status}"), read
-            )
-        return self._build_response(TransactionPhase.COMMIT, None, read, sql.decode(rows))
-
-    def _execute(self, statement: Statement) -> tuple[int, Rows]:
-        cursor = self._connection.execute(statement.text, statement.values)
-        return cursor.rowcount, cursor.fetchall() if cursor.description else []
-
-    def _roll_back(self) -> None:
-        """Roll back any open transaction; close the connection if that fails."""
-        if self._connection.closed or self._connection.info.transaction_status is TransactionStatus.IDLE:
-            return
-        try:
-            self._connection.execute(ROLLBACK)
-        except psycopg.Error:
-            self._connection.close()
-
     def _classify_error(self, error: psycopg.Error) -> SqlFailure:
         """Classify an error, and close the connection if it timed out or broke."""
         timed_out = not error.sqlstate and time.monotonic() >= self._connection.deadline
@@ -270,9 +223,9 @@ class SqlSession:
         return DatabaseError(problem.message, problem.code)
 
     def _build_response(
-        self, phase: TransactionPhase, problem: SqlFailure | None, read: bool, values: tuple[int, ...] = ()
+        self, problem: SqlFailure | None, read: bool, values: tuple[int, ...] = ()
     ) -> OperationResponse:
-        result = classify_result(phase, problem, read=read, notices=tuple(self.notices))
+        result = classify_result(problem, read=read, notices=tuple(self.notices))
         error = problem or (
             SqlFailure("", self.notices[0]) if result is OperationResult.UNKNOWN else SqlFailure("", "")
         )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import datetime
 from ipaddress import IPv4Address
 
@@ -12,21 +11,15 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_leaving, is_new
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import RegionPlan
-from meshproof.model.quantity import parse_quantity, pod_requests
 from meshproof.probes.observers.load_balancers import balancer_addresses
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
+from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 COLLECTIONS = ("nodes", "pods", "services")
 TERMINAL_PHASES = ("Succeeded", "Failed")
-BLOCKING_TAINT_EFFECTS = ("NoSchedule", "NoExecute")
-MILLICORES = 1000
-MANUAL_TEST_POD = re.compile(r"network-test(-?\d+)?")
-"""The names of the test pods that the published multi-region tutorial creates and does not delete."""
-
 KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io/", "io.cilium.")
 """Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
 
@@ -65,7 +58,6 @@ def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
             pod for _, pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded
         ),
         services=tuple(read_service(region, item) for region in mesh.regions for item in objects[region, "services"]),
-        leftover_pods=tuple(pod for manifest, pod in pods if is_leftover(manifest, probe_set.run)),
         gaps=tuple(gaps),
     )
 
@@ -98,23 +90,13 @@ def read_node(region: str, node: KubeObject) -> Node:
             for key, value in _metadata_pairs(node, "annotations")
         ),
         conditions=tuple(sorted(conditions.items())),
-        cpu=_allocatable(status, "cpu", MILLICORES),
-        memory=_allocatable(status, "memory", 1),
         external_ip=next((IPv4Address(address) for kind, address in addresses if kind == "ExternalIP"), None),
-        schedulable=is_schedulable(node.get("spec") or {}),
     )
-
-
-def is_schedulable(spec: KubeObject) -> bool:
-    """Return whether a pod without tolerations can be scheduled on a node with this spec."""
-    tainted = any(taint.get("effect") in BLOCKING_TAINT_EFFECTS for taint in spec.get("taints") or [])
-    return not spec.get("unschedulable") and not tainted
 
 
 def read_pod(region: str, pod: KubeObject) -> Pod:
     """Parse a Pod object."""
     metadata, spec, status = pod["metadata"], pod["spec"], pod.get("status", {})
-    requests = pod_requests(pod)
     return Pod(
         region=region,
         namespace=metadata["namespace"],
@@ -133,14 +115,7 @@ def read_pod(region: str, pod: KubeObject) -> Pod:
             for port in container.get("ports") or []
             if port.get("hostPort")
         ),
-        cpu=requests.get("cpu", 0),
-        memory=requests.get("memory", 0),
     )
-
-
-def _allocatable(status: KubeObject, resource: str, units: int) -> int | None:
-    quantity = (status.get("allocatable") or {}).get(resource)
-    return None if quantity is None else int(units * parse_quantity(quantity))
 
 
 def read_service(region: str, service: KubeObject) -> Service:
@@ -158,19 +133,6 @@ def read_service(region: str, service: KubeObject) -> Service:
         node_ports=node_ports,
         balancers=() if node_ports else tuple(balancer_addresses(service)[0]),
     )
-
-
-def is_leftover(pod: KubeObject, run: str) -> bool:
-    """Return whether the pod is a manual test pod, or an expired or terminated probe pod of another run."""
-    metadata = pod["metadata"]
-    if metadata.get("deletionTimestamp"):
-        return False
-    if MANUAL_TEST_POD.fullmatch(metadata["name"]) and not metadata.get("ownerReferences"):
-        return True
-    labels = metadata.get("labels") or {}
-    if labels.get(OWNED) != "true" or labels.get(RUN) == run:
-        return False
-    return expired(pod) or pod.get("status", {}).get("phase") in TERMINAL_PHASES
 
 
 def _metadata_pairs(manifest: KubeObject, field: str) -> tuple[tuple[str, str], ...]:

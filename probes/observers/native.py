@@ -25,7 +25,6 @@ from meshproof.model.facts.shared_rows import (
     distinct_rows,
 )
 from meshproof.model.plan import RegionPlan
-from meshproof.probes.observers.dns.resolution import observe_forwards
 from meshproof.probes.observers.inventory import TERMINAL_PHASES, read_pod
 from meshproof.probes.observers.observer import merge_facts
 from meshproof.probes.observers.routing.kernel import observe_kernels
@@ -82,9 +81,8 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
 
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
-    """Read the DNS forwarders. Clusters have no ASN or cluster id and advertise nothing."""
-    forwards, gaps = observe_forwards(mesh)
-    return MeshConfiguration(tuple(map(MeshIdentity, mesh.regions)), dns_forwards=forwards, dns_gaps=gaps)
+    """Return empty settings: clusters have no ASN or cluster id and advertise nothing."""
+    return MeshConfiguration(tuple(map(MeshIdentity, mesh.regions)))
 
 
 def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:

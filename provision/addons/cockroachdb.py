@@ -144,7 +144,7 @@ def helm_values(plan: Plan, region: RegionPlan, nodes: Mapping[str, Sequence[Clu
             "customLivenessProbe": health | LIVENESS_PROBE,
             "env": variables if zones else [],
             # What the chart's init container copies from. With tls.certs.provided, the chart would also mount the key
-            # group-readable in the database's container, and add root's key as a volume (SEC-TLS-010, 011).
+            # group-readable in the database's container, and add root's key as a volume (SEC-TLS-008, 010).
             "volumes": [_secret_volume("certs-secret", database.node_secret)],
         },
         "service": {"ports": {"grpc": {"external": sql, "internal": sql}, "http": {"port": database.console_port}}},
@@ -168,7 +168,7 @@ def _secret_volume(name: str, secret_name: str) -> Manifest:
 
 
 def _client(plan: Plan, region: RegionPlan, server_pod: Manifest, settings: PodSettings) -> Manifest:
-    """Build an idle Deployment with root's certificate, for `cockroach init`, DB-FORM-005 and a SQL shell."""
+    """Build an idle Deployment with root's certificate, for `cockroach init` and a SQL shell."""
     database = database_of(plan)
     variables = {"COCKROACH_CERTS_DIR": "/certs", "COCKROACH_HOST": f"{database.public_service}:{database.sql_port}"}
     container = {

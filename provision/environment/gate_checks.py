@@ -15,17 +15,22 @@ def check_gate(environment: Environment) -> Iterator[Problem]:
     scope = environment.scope
     if not (scope.include or scope.exclude or environment.waivers):
         return
-    requirements = load_catalogue().requirements
+    catalogue = load_catalogue()
+    requirements = catalogue.requirements
     ids = {requirement.id for requirement in requirements}
     known = {ALL, *ids, *(requirement.area for requirement in requirements)}
     for key, names in (("include", scope.include), ("exclude", scope.exclude)):
         for index, name in enumerate(names):
-            if name not in (known | EXPECTED_KEYS if key == "exclude" else known):
+            if former := catalogue.describe_former(name):
+                yield Problem(("scope", key, index), former, catalogue.merged.get(name, "no entry for it"), name)
+            elif name not in (known | EXPECTED_KEYS if key == "exclude" else known):
                 advice = f"a requirement id, an area or {ALL}{did_you_mean(name, known)}"
                 yield Problem(("scope", key, index), "is not in the requirement catalogue", advice, name)
             elif key == "exclude" and name in scope.include:
                 yield Problem(("scope", key, index), "is also in scope.include", "each entry in one list only", name)
     for index, waiver in enumerate(environment.waivers):
-        if waiver.requirement not in ids:
-            advice = f"the id of one requirement{did_you_mean(waiver.requirement, ids)}"
-            yield Problem(("waivers", index, "requirement"), "is not a requirement", advice, waiver.requirement)
+        location, name = ("waivers", index, "requirement"), waiver.requirement
+        if former := catalogue.describe_former(name):
+            yield Problem(location, former, catalogue.merged.get(name, "no waiver for it"), name)
+        elif name not in ids:
+            yield Problem(location, "is not a requirement", f"the id of one requirement{did_you_mean(name, ids)}", name)

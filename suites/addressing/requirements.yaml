@@ -41,74 +41,41 @@ requirements:
     layer: addressing
     causes: [underlay-outage]
 
-  NET-ADDR-003:
-    title: The enabled IP pools of different clusters do not overlap.
-    severity: blocker
-    confirm: ip-pools
-    method:
-      observation: >-
-        Reads the IP pools of every cluster: Calico's enabled IPPools, Cilium's `cluster-pool-ipv4-cidr` or, with native
-        routing, the CIDRs allocated to nodes or pods.
-      met: No enabled pool overlaps an enabled pool of another cluster.
-      violated: Enabled pools of two clusters overlap.
-      inconclusive: A cluster's pools or blocks could not be read, or it has no enabled pool.
-    remedy: >-
-      Check `regions[].pod_cidr` and `regions[].context` in the environment file. If the file is correct, disable or
-      delete the pool that is not planned for its cluster.
-    layer: addressing
-    causes: [route-loss, NET-ROUTE-013]
-
-  NET-ADDR-004:
-    title: Routed service CIDRs do not overlap; if they are not routed, DNS forwards to no remote ClusterIP.
-    severity: critical
-    confirm: services
-    method:
-      observation: >-
-        Compares the planned service CIDRs and those that Calico advertises (`serviceClusterIPs` in BGPConfiguration).
-        Reads the forwarding targets in every cluster's Corefile.
-      met: >-
-        With `cni.services_routed`, the service CIDRs of different clusters are disjoint. Without it, no zone is
-        forwarded to an address in another cluster's service CIDR, and an overlap only produces a remark.
-      violated: Routed service CIDRs overlap, or a zone is forwarded to a remote ClusterIP that is not routed.
-      inconclusive: A cluster's CNI or DNS configuration could not be read.
-    remedy: >-
-      Check `regions[].service_cidr` and `cni.services_routed` in the environment file. If the file is correct,
-      advertise a distinct service CIDR from each cluster or, where services are not routed, forward DNS to a NodePort
-      or load balancer.
-    layer: addressing
-    causes: [dns-failure, NET-ROUTE-011, NET-ROUTE-012, NET-ROUTE-013, NET-ROUTE-016, NET-POD-008]
-
   NET-ADDR-005:
     title: No node, pod or service CIDR overlaps another, except service CIDRs that are not routed.
     severity: blocker
     confirm: ip-pools
     method:
       observation: >-
-        Compares the planned node, pod and service CIDRs, the enabled IP pools and the advertised service CIDRs of all
-        clusters.
+        Compares the planned node, pod and service CIDRs of all clusters, their IP pools (Calico's enabled IPPools,
+        Cilium's `cluster-pool-ipv4-cidr` or, with native routing, the CIDRs allocated to nodes or pods), and the
+        service CIDRs that Calico advertises.
       met: >-
-        CIDRs of different kinds or clusters are disjoint. Service CIDRs that are not routed may overlap each other. A
-        region's node and pod CIDRs may overlap if the VPC allocates pod addresses.
+        CIDRs of different kinds or clusters are disjoint. Without `cni.services_routed`, an overlap of service CIDRs
+        only produces a remark. A region's node and pod CIDRs may overlap if the VPC allocates pod addresses.
       violated: Two CIDRs of different kinds or clusters overlap, and neither exception applies.
-      inconclusive: A cluster's pools, blocks or configuration could not be read, or it has no pool.
+      inconclusive: A cluster's pools, blocks or configuration could not be read, or it has no enabled pool.
     remedy: >-
-      Check `regions[].node_cidr`, `pod_cidr` and `service_cidr` in the environment file. If the file is correct,
-      migrate to CIDRs that do not overlap.
+      Check `regions[].context`, `node_cidr`, `pod_cidr` and `service_cidr` in the environment file. If the file is
+      correct, disable a pool that is not planned for its cluster, or migrate to CIDRs that do not overlap.
     layer: addressing
     causes: [underlay-outage, NET-ROUTE-013]
 
   NET-ADDR-006:
-    title: Every pod address outside the host network lies in its own cluster's pod CIDR.
-    severity: critical
-    confirm: pods
+    title: Every IPAM block, and every pod address outside the host network, lies in its own cluster's pod CIDR.
+    severity: blocker
+    confirm: ipam-blocks
     method:
-      observation: Lists the pods of every cluster. Pods on the host network and pods without an IP address are ignored.
-      met: Every pod IP lies in `regions[].pod_cidr` of its cluster.
-      violated: A pod IP lies outside that CIDR.
-      inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no pods.
+      observation: >-
+        Lists the pods and blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of
+        CiliumNodes or, with native routing, each node's `spec.podCIDRs` (each pod's address if `block_size` is 32).
+        Pods on the host network are ignored.
+      met: Every block and pod IP lies in `regions[].pod_cidr` of its cluster.
+      violated: A block or pod IP lies wholly or partly outside that CIDR.
+      inconclusive: A cluster's inventory, pools or blocks could not be read, or it has no pod or no block.
     remedy: >-
-      Check `regions[].pod_cidr` in the environment file. If the file is correct, correct the CNI's IP pools, then
-      restart the affected pods.
+      Check `regions[].pod_cidr` in the environment file. If the file is correct, disable the IP pool that the addresses
+      came from, then recreate the affected pods.
     layer: addressing
     causes: [route-loss, NET-ROUTE-013]
 
@@ -127,7 +94,7 @@ requirements:
       Check `regions[].service_cidr` and `dns_address` in the environment file. If the file is correct, check the API
       server's `--service-cluster-ip-range` and the ClusterIP of kube-dns.
     layer: addressing
-    causes: [dns-failure, NET-ROUTE-011, NET-ROUTE-012, NET-ROUTE-013, NET-ROUTE-016, NET-POD-008]
+    causes: [dns-failure, NET-ROUTE-011, NET-ROUTE-013, NET-ROUTE-016, NET-POD-008]
 
   NET-ADDR-008:
     title: Every node's InternalIP lies in the node subnet of its region.
@@ -142,24 +109,7 @@ requirements:
       Check `regions[].node_cidr` in the environment file. If the file is correct, check the node's subnet and the
       kubelet's `--node-ip`.
     layer: addressing
-    causes: [underlay-outage, NET-ROUTE-007, MESH-CP-016]
-
-  NET-ADDR-009:
-    title: Every allocated IPAM block lies in its own cluster's pod CIDR.
-    severity: blocker
-    confirm: ipam-blocks
-    method:
-      observation: >-
-        Reads the blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of CiliumNodes or,
-        with native routing, each node's `spec.podCIDRs` (each pod's address if `block_size` is 32).
-      met: Every block lies in `regions[].pod_cidr` of its cluster.
-      violated: A block lies wholly or partly outside that CIDR.
-      inconclusive: A cluster's pools or blocks could not be read, or it has no block.
-    remedy: >-
-      Check `regions[].pod_cidr` in the environment file. If the file is correct, disable the pool that the block came
-      from, then recreate the pods that have addresses in it.
-    layer: addressing
-    causes: [route-loss, NET-ROUTE-013]
+    causes: [underlay-outage, NET-ROUTE-007, MESH-CP-015]
 
   NET-ADDR-010:
     title: No IPAM block has more than one owner across all clusters.
@@ -178,26 +128,6 @@ requirements:
       block, and release the claim of the other.
     layer: addressing
     causes: [route-loss, NET-ROUTE-013]
-
-  NET-ADDR-011:
-    title: IPAM blocks and enabled IP pools, except Cilium's additional pools, have a planned block size.
-    severity: normal
-    confirm: ipam-blocks
-    method:
-      observation: >-
-        Reads the blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of CiliumNodes or,
-        with native routing, each node's `spec.podCIDRs` (each pod's address if `block_size` is 32). Also reads the
-        block size of every enabled IP pool. With Cilium multi-pool IPAM, only the pool `default` is compared.
-      met: The size of every block and enabled pool is `regions[].block_size` or in `other_block_sizes`.
-      violated: A block or an enabled pool has another block size.
-      inconclusive: A cluster's pools or blocks could not be read, or it has no block.
-    remedy: >-
-      Check `regions[].block_size` in the environment file. If the file is correct, migrate to a pool with that block
-      size. If pools differ by design, set `other_block_sizes`.
-    layer: addressing
-    affects_service: false
-    # Blocks of another size do not match the routes that other clusters have learned.
-    explains: [NET-ROUTE-008, NET-ROUTE-019]
 
   NET-ADDR-012:
     title: Node names are unique across all clusters.

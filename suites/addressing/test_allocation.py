@@ -1,4 +1,4 @@
-"""A substring of every DNS zone that holds Kubernetes Services."""
+"""Verify the addressing plan: VPC, node, pod and service CIDRs, IPAM blocks and nodes (NET-ADDR)."""
 
 from __future__ import annotations
 
@@ -7,27 +7,28 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 from itertools import combinations
 
-from meshproof import ClusterRef, RegionRef, requirement
-from meshproof.analysis.dns.zones import cluster_domain_of
+from meshproof import RegionRef, requirement
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
     Addressing,
-    AddressPool,
     CloudNetworks,
     CloudVpc,
     Inventory,
-    IpamBlock,
     MeshConfiguration,
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
-from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Encapsulation, Plan, RegionPlan
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
 DNS_SERVICE = ("kube-system", "kube-dns")
 """(namespace, name) of the cluster DNS Service."""
+
+OVERLAP_EFFECTS = {
+    "pod CIDR": "both clusters can allocate the same pod IP",
+    "service CIDR": "the same ClusterIP can refer to two Services",
+}
 
 
 @requirement("NET-ADDR-001")
@@ -108,84 +109,40 @@ def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPl
         yield from ((region, vpc) for vpc in vpcs[:1])
 
 
-@requirement("NET-ADDR-003")
-def test_pod_cidrs_do_not_overlap(plan: Plan, addressing: Addressing) -> Verdict:
-    """Verify that the enabled IP pools of different clusters are disjoint (NET-ADDR-003)."""
-    pools = _enabled_pools(plan, addressing)
-    regions = {pool.region for pool in pools}
-    return conclude(
-        expected=f"the pod CIDRs of the {len(plan.regions)} clusters do not overlap",
-        examined=len(list(combinations(regions, 2))),
-        what="cluster pairs",
-        measured=format_groups((pool.region, pool.cidr) for pool in pools),
-        violations=[
-            Finding(
-                f"pool {pool.name} of "
-                + RegionRef(pool.region)
-                + f" and pool {other.name} of "
-                + RegionRef(other.region),
-                "disjoint CIDRs",
-                f"{pool.cidr} and {other.cidr} overlap",
-                "both clusters can allocate the same pod IP",
-            )
-            for (_, pool), (_, other) in find_overlaps((pool.cidr, pool) for pool in pools)
-            if pool.region != other.region
-        ],
-        gaps=gap_findings(addressing.gaps) + missing_region_gaps(plan, regions, "an enabled IP pool"),
-    )
-
-
-@requirement("NET-ADDR-004")
-def test_routed_service_cidrs_do_not_overlap(plan: Plan, configuration: MeshConfiguration) -> Verdict:
-    """Verify that routed service CIDRs are disjoint, and that DNS does not rely on unrouted ones (NET-ADDR-004)."""
-    pairs = [
-        Finding(
-            "the service CIDRs of " + RegionRef(region) + " and " + RegionRef(other),
-            "disjoint CIDRs",
-            f"{cidr} and {nested} overlap",
-            "the same ClusterIP can refer to two Services",
-        )
-        for (cidr, region), (nested, other) in find_overlaps(_service_cidrs(plan, configuration))
-        if region != other
-    ]
-    return conclude(
-        expected=f"the routed service CIDRs of the {len(plan.regions)} clusters do not overlap"
-        if plan.services_routed
-        else "service CIDRs are not routed and may overlap; no DNS server forwards to a remote ClusterIP",
-        examined=len(list(combinations(plan.regions, 2))),
-        what="cluster pairs",
-        measured=format_groups((region, cidr) for cidr, region in _service_cidrs(plan, configuration)),
-        violations=pairs if plan.services_routed else _forwards_to_services(plan, configuration),
-        gaps=gap_findings(configuration.gaps + (() if plan.services_routed else configuration.dns_gaps))
-        + _identity_gaps(plan, configuration),
-        warnings=() if plan.services_routed else [f"{pair.subject}: {pair.observed}" for pair in pairs],
-    )
-
-
 @requirement("NET-ADDR-005")
 def test_all_cidrs_are_disjoint(plan: Plan, addressing: Addressing, configuration: MeshConfiguration) -> Verdict:
     """Verify that the node, pod and service CIDRs of all clusters are disjoint (NET-ADDR-005)."""
-    observed = [(pool.cidr, (pool.region, "pod CIDR")) for pool in _enabled_pools(plan, addressing)]
+    planned = {region.name for region in plan.regions}
+    pools = {
+        (pool.cidr, (pool.region, "pod CIDR")): f"{pool.cidr} (pool {pool.name})"
+        for pool in addressing.pools
+        if pool.allocates_to_pods and pool.region in planned
+    }
+    identities = configuration.identities
     cidrs = {
         *((cidr, (region.name, "node CIDR")) for region in plan.regions for cidr in region.node_cidrs),
         *((cidr, (region.name, "pod CIDR")) for region in plan.regions for cidr in region.pod_cidrs),
-        *((cidr, (region, "service CIDR")) for cidr, region in _service_cidrs(plan, configuration)),
-        *observed,
+        *((region.service_cidr, (region.name, "service CIDR")) for region in plan.regions),
+        *((cidr, (each.region, "service CIDR")) for each in identities for cidr in each.advertised_service_cidrs),
+        *pools,
     }
-    violations = []
-    for (cidr, (region, kind)), (nested, (other, other_kind)) in find_overlaps(sorted(cidrs)):
+    violations, warnings = [], []
+    for outer, inner in find_overlaps(sorted(cidrs)):
+        (cidr, (region, kind)), (nested, (other, other_kind)) = outer, inner
         if (region, kind) == (other, other_kind):
             continue
         one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
         if one_subnet and plan.encapsulation is Encapsulation.NONE and plan.region(region).allocates_per_pod:
             continue  # the VPC allocates both, so they cannot collide
         if kind == other_kind == "service CIDR" and not plan.services_routed:
+            warnings.append(f"the service CIDRs of {region} and {other}: {cidr} and {nested} overlap")
             continue
         violations.append(
             Finding(
                 f"the {kind} of " + RegionRef(region) + f" and the {other_kind} of " + RegionRef(other),
                 "disjoint CIDRs",
-                f"{cidr} and {nested} overlap",
+                f"{pools.get(outer, cidr)} and {pools.get(inner, nested)} overlap",
+                OVERLAP_EFFECTS.get(kind) if kind == other_kind else None,
             )
         )
     # Clusters may share a LoadBalancer pool, and layer 2 announcement needs one inside the node subnet.
@@ -208,37 +165,53 @@ def test_all_cidrs_are_disjoint(plan: Plan, addressing: Addressing, configuratio
         violations=violations,
         gaps=[
             *gap_findings([*addressing.gaps, *configuration.gaps]),
-            *missing_region_gaps(plan, (pool.region for pool in addressing.pools), "pools"),
-            *_identity_gaps(plan, configuration),
+            *missing_region_gaps(plan, (region for _, (region, _) in pools), "an enabled IP pool"),
+            *missing_region_gaps(plan, (each.region for each in identities), "advertised service CIDRs"),
         ],
+        warnings=warnings,
     )
 
 
 @requirement("NET-ADDR-006")
-def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory) -> Verdict:
-    """Verify that every pod IP outside the host network lies in its cluster's pod CIDR (NET-ADDR-006)."""
+def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: Addressing) -> Verdict:
+    """Verify that every IPAM block and pod IP lies in its cluster's pod CIDR (NET-ADDR-006)."""
     cidrs = {region.name: region.pod_cidrs for region in plan.regions}
+    blocks = [block for block in addressing.blocks if block.region in cidrs]
     pods = [
         (pod, pod.ip) for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in cidrs
     ]
+    violations = [
+        Finding(
+            f"block {block.cidr} of " + RegionRef(block.region) + f", owned by {block.node or 'no node'}",
+            f"inside {format_list(cidrs[block.region])}",
+            _describe_containing_cidr(plan, block.cidr) or "outside all planned CIDRs",
+            "the IP pool for a remote CIDR is not disabled" if covers(plan.pod_cidrs, block.cidr) else None,
+        )
+        for block in blocks
+        if not covers(cidrs[block.region], block.cidr)
+    ]
+    violations += (
+        Finding(
+            f"pod {pod.namespace}/{pod.name} in " + RegionRef(pod.region) + f", on {pod.node}",
+            f"an IP address in {format_list(cidrs[pod.region])}",
+            str(address),
+            _describe_containing_cidr(plan, IPv4Network(address)) or "the pod predates the CNI or uses another IP pool",
+        )
+        for pod, address in pods
+        if not covers(cidrs[pod.region], address)
+    )
     return conclude(
-        expected="every pod IP lies in its cluster's pod CIDR: "
+        expected="every IPAM block and pod IP lies in its cluster's pod CIDR: "
         + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
-        examined=len(pods),
-        what="pod IPs",
-        measured=format_groups((pod.region, address) for pod, address in pods),
-        violations=[
-            Finding(
-                f"pod {pod.namespace}/{pod.name} in " + RegionRef(pod.region) + f", on {pod.node}",
-                f"an IP address in {format_list(cidrs[pod.region])}",
-                str(address),
-                _describe_containing_cidr(plan, IPv4Network(address))
-                or "the pod predates the CNI or uses another IP pool",
-            )
-            for pod, address in pods
-            if not covers(cidrs[pod.region], address)
+        examined=len(blocks) + len(pods),
+        what="IPAM blocks and pod IPs",
+        measured=format_groups((block.region, block.cidr) for block in blocks),
+        violations=violations,
+        gaps=[
+            *gap_findings([*inventory.gaps, *addressing.gaps]),
+            *missing_region_gaps(plan, (pod.region for pod in inventory.pods), "pods"),
+            *_block_gaps(plan, addressing),
         ],
-        gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, (pod.region for pod in inventory.pods), "pods"),
     )
 
 
@@ -307,32 +280,6 @@ def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdic
     )
 
 
-@requirement("NET-ADDR-009")
-def test_blocks_are_in_pod_cidr(plan: Plan, addressing: Addressing) -> Verdict:
-    """Verify that every IPAM block lies in its cluster's pod CIDR (NET-ADDR-009)."""
-    cidrs = {region.name: region.pod_cidrs for region in plan.regions}
-    blocks = [block for block in addressing.blocks if block.region in cidrs]
-    return conclude(
-        expected="every IPAM block lies in its own cluster's pod CIDR",
-        examined=len(blocks),
-        what="IPAM blocks",
-        measured=format_groups((block.region, block.cidr) for block in blocks),
-        violations=[
-            Finding(
-                f"block {block.cidr} of " + _block_owner(block),
-                f"inside {format_list(cidrs[block.region])}",
-                _describe_containing_cidr(plan, block.cidr) or "outside all planned CIDRs",
-                "the IP pool for a remote CIDR is not disabled"
-                if _describe_containing_cidr(plan, block.cidr)
-                else None,
-            )
-            for block in blocks
-            if not covers(cidrs[block.region], block.cidr)
-        ],
-        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
-    )
-
-
 @requirement("NET-ADDR-010")
 def test_blocks_have_one_owner(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that the IPAM blocks of different nodes are disjoint across the mesh (NET-ADDR-010)."""
@@ -354,42 +301,6 @@ def test_blocks_have_one_owner(plan: Plan, addressing: Addressing) -> Verdict:
                 "the block is routed to one of the nodes, so pods on the other are unreachable",
             )
             for cidr, claimants in owners.items()
-        ],
-        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
-    )
-
-
-@requirement("NET-ADDR-011")
-def test_blocks_have_the_planned_size(plan: Plan, addressing: Addressing) -> Verdict:
-    """Verify that IPAM blocks and enabled IP pools have the planned block size (NET-ADDR-011)."""
-    valid = {region.name: region.block_sizes for region in plan.regions}
-    sizes = {name: " or /".join(map(str, lengths)) for name, lengths in valid.items()}
-    additional = {block.cidr for block in addressing.blocks if block.pool not in ("", "default")}
-    blocks = [block for block in addressing.blocks if block.region in sizes and block.cidr not in additional]
-    return conclude(
-        expected="IPAM blocks are " + format_list((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
-        examined=len(blocks),
-        what="IPAM blocks",
-        measured=format_groups((block.region, f"/{block.cidr.prefixlen}") for block in blocks),
-        violations=[
-            *(
-                Finding(
-                    f"pool {pool.name} of " + RegionRef(pool.region),
-                    f"blocks of /{sizes[pool.region]}",
-                    f"/{pool.block_size}",
-                )
-                for pool in _enabled_pools(plan, addressing)
-                if pool.block_size not in valid[pool.region] and pool.cidr not in additional
-            ),
-            *(
-                Finding(
-                    f"block {block.cidr} of " + _block_owner(block),
-                    f"a /{sizes[block.region]}",
-                    f"a /{block.cidr.prefixlen}",
-                )
-                for block in blocks
-                if block.cidr.prefixlen not in valid[block.region]
-            ),
         ],
         gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
     )
@@ -469,48 +380,6 @@ def _planned_nodes(region: RegionPlan) -> str:
     return minimum + pluralize(region.node_counts[-1], "node")
 
 
-def _enabled_pools(plan: Plan, addressing: Addressing) -> list[AddressPool]:
-    planned = {region.name for region in plan.regions}
-    return [pool for pool in addressing.pools if pool.allocates_to_pods and pool.region in planned]
-
-
-def _service_cidrs(plan: Plan, configuration: MeshConfiguration) -> list[tuple[IPv4Network, str]]:
-    """Return the distinct (CIDR, region) pairs, planned or advertised."""
-    return sorted(
-        {
-            *((region.service_cidr, region.name) for region in plan.regions),
-            *(
-                (cidr, identity.region)
-                for identity in configuration.identities
-                for cidr in identity.advertised_service_cidrs
-            ),
-        }
-    )
-
-
-def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
-    """Return a finding for each DNS forwarding target in a remote service CIDR.
-
-    An address that is also in the local service CIDR counts as remote only for Service zones, which a cluster never
-    forwards to itself.
-    """
-    service_cidrs = {region.name: region.service_cidr for region in plan.regions}
-    return [
-        Finding(
-            ClusterRef(forward.region) + f": DNS zone {forward.zone}",
-            "a target that is reachable across clusters, such as a NodePort",
-            f"forwarded to {address}:{port}, in the service CIDR of {format_list(sorted(remotes))}",
-            "service CIDRs are not routed, so a ClusterIP is unreachable from other clusters",
-            Layer.DNS,
-        )
-        for forward in configuration.dns_forwards
-        if forward.region in service_cidrs
-        for address, port in forward.targets
-        if (remotes := [r.name for r in plan.others(forward.region) if address in r.service_cidr])
-        and (address not in service_cidrs[forward.region] or cluster_domain_of(plan, forward.zone))
-    ]
-
-
 def _describe_containing_cidr(plan: Plan, prefix: IPv4Network) -> str | None:
     """Describe the planned CIDR that contains the prefix; None if there is none."""
     for region in plan.regions:
@@ -520,22 +389,12 @@ def _describe_containing_cidr(plan: Plan, prefix: IPv4Network) -> str | None:
     return None
 
 
-def _block_owner(block: IpamBlock) -> str:
-    return RegionRef(block.region) + f", owned by {block.node or 'no node'}"
-
-
 def _vpc_gaps(plan: Plan, networks: CloudNetworks) -> list[Finding]:
     return missing_region_gaps(plan, (vpc.region for vpc in networks.networks), "its VPC")
 
 
 def _block_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:
     return missing_region_gaps(plan, (block.region for block in addressing.blocks), "IPAM blocks")
-
-
-def _identity_gaps(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
-    return missing_region_gaps(
-        plan, (identity.region for identity in configuration.identities), "advertised service CIDRs"
-    )
 
 
 def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:

@@ -119,65 +119,32 @@ requirements:
       inconclusive: No certificate was received, or the trusted CAs could not be read.
     remedy: >-
       Check `regions[].cluster_name` in the environment file. If the file is correct, reissue the server certificate
-      from a CA that the remote clusters trust, with the configured host name as a SAN.
-    layer: control
-    causes: [session-loss]
-
-  MESH-CP-007:
-    title: All clusters trust a common CA or each other's CAs.
-    severity: critical
-    confirm: kvstore
-    cni: [cilium]
-    needs: [federation]
-    method:
-      observation: >-
-        Compares the SHA-256 fingerprints of the CA certificates in all remote cluster configurations, and uses the
-        verification results of MESH-CP-006.
-      met: All configurations contain a common CA, or each one verifies the certificate of its remote kvstore.
-      violated: >-
-        A configuration lacks the most widely trusted CA and did not verify the certificate of its remote kvstore.
-      inconclusive: >-
-        CA certificates could not be read, or there is no common CA and trust is not proven in every direction.
-    remedy: >-
-      Install all clusters with the same `cilium-ca` Secret, or add each cluster's CA certificate to the CA bundles of
-      the others.
+      from a CA that the remote clusters trust, with the configured host name as a SAN. With Cilium, install all
+      clusters with the same `cilium-ca` Secret, or add each cluster's CA certificate to the CA bundles of the others.
     layer: control
     causes: [session-loss]
 
   MESH-CP-008:
-    title: Every cluster has an endpoint configured for each other cluster, and for no unplanned one.
+    title: Every cluster has an endpoint and credentials for each other cluster, and for no unplanned one.
     severity: critical
     confirm: remote-clusters
     needs: [federation]
     method:
       observation: >-
         Reads the remote cluster configurations of Cilium agents and KVStoreMesh, or the names of Calico's
-        RemoteClusterConfigurations. An entry for the cluster itself, which some installers write, is ignored.
-      met: Every cluster has a host and port for exactly the other planned clusters.
-      violated: A planned cluster is missing or has no endpoint, or an unplanned cluster is configured.
-      inconclusive: A cluster's configurations could not be read.
-    remedy: >-
-      Check `regions[].cluster_name` in the environment file. If the file is correct, correct the Helm value
-      `clustermesh.config.clusters` or the RemoteClusterConfigurations.
-    layer: control
-    causes: [session-loss]
-
-  MESH-CP-009:
-    title: Every configured remote cluster has a CA certificate, and a client key pair or a token.
-    severity: critical
-    confirm: kvstore
-    needs: [federation]
-    method:
-      observation: >-
-        With Cilium, checks that the files named in each etcd client configuration exist and are not empty, or reads the
+        RemoteClusterConfigurations. An entry for the cluster itself, which some installers write, is ignored. With
+        Cilium, checks that the files named in each etcd client configuration exist and are not empty, or reads the
         report of `kvstoremesh-dbg troubleshoot`. With Calico, checks Typha's log for an unusable access Secret. Private
         keys and tokens are not retrieved.
-      met: Every configuration for a planned remote cluster has a CA certificate and client credentials.
-      violated: The CA certificate is missing, or there is neither a token nor both a certificate and a key.
-      inconclusive: A cluster has no readable configuration, or Typha's log does not mention the connection.
+      met: >-
+        Every cluster has a host, a port, a CA certificate, and a client key pair or token for exactly the other planned
+        clusters.
+      violated: A planned cluster is missing or lacks one of these, or an unplanned cluster is configured.
+      inconclusive: A cluster's configurations could not be read, or Typha's log does not mention the connection.
     remedy: >-
-      Restore the missing credentials in the Cluster Mesh Secrets or in the access Secret of the
-      RemoteClusterConfiguration.
+      Check `regions[].cluster_name` in the environment file. If the file is correct, correct the Helm value
+      `clustermesh.config.clusters` or the RemoteClusterConfigurations. Restore missing credentials in the Cluster Mesh
+      Secrets or in the access Secret of the RemoteClusterConfiguration.
     layer: control
     causes: [session-loss]
 
@@ -279,7 +246,7 @@ requirements:
     causes: [pod-traffic-loss]
 
   MESH-CP-015:
-    title: All cilium-health probes succeed, or all of Calico's BGP sessions are established.
+    title: All cilium-health probes succeed, or all of Calico's BGP sessions are declared and established.
     severity: critical
     confirm: cni-health
     cni: [calico, cilium]
@@ -289,33 +256,20 @@ requirements:
         agent probes each node only once in several minutes. If a probe is pending, or failed before the observation
         began, the next one is awaited for up to 5 min.
       met: >-
-        Every agent reached all other nodes and their health endpoints by ICMP and HTTP, or every session is
-        Established. The verdict states the age of the oldest probe.
-      violated: An agent fails to reach or does not probe a node, or a session is not Established.
-      inconclusive: A node could not be queried or reports no sessions, or a health probe is pending or outdated.
+        Every agent reached all other nodes and their health endpoints by ICMP and HTTP; the verdict states the age of
+        the oldest probe. With Calico, every session is Established, and a BGPPeer or the node-to-node mesh accounts for
+        it; BGPPeers without a password produce a remark.
+      violated: An agent fails to reach or does not probe a node, or a session is undeclared or not Established.
+      inconclusive: >-
+        A node could not be queried or reports no sessions, the BGP configuration could not be read, or a health probe
+        is pending or outdated.
     remedy: >-
       Check the CNI agent on the peer node, then the path to it, which must allow TCP 179 for Calico, or ICMP, TCP 4240
-      and the tunnel port for Cilium.
-    layer: policy  # end-to-end probes, like NET-POD
+      and the tunnel port for Cilium. Declare an intended peer with a BGPPeer, and remove any other from BIRD's
+      configuration.
+    layer: policy  # end-to-end probes, like NET-POD; session for an undeclared peer
     symptom_of: [pod-traffic-loss]
-
-  MESH-CP-016:
-    title: Every BGP session is with a declared peer.
-    severity: critical
-    confirm: peers
-    cni: [calico]
-    needs: [bgp]
-    method:
-      observation: Compares the BGP sessions in BIRD on every node with the BGPPeers and the node-to-node mesh setting.
-      met: A BGPPeer or the node-to-node mesh accounts for every session. BGPPeers without a password produce a remark.
-      violated: A node has a session, in any state, with an undeclared peer.
-      inconclusive: The nodes, the BGP configuration or a node's sessions could not be read.
-    remedy: >-
-      Declare the peer with a BGPPeer if it is intended. Otherwise remove the session from BIRD's configuration and find
-      out how it was added.
-    layer: session
-    affects_service: false
-    explains: [NET-ROUTE-016, MESH-CP-015]
+    causes: [NET-ROUTE-016]
 
   MESH-CP-017:
     title: No node has pods, interfaces or settings of another known CNI plugin.
@@ -334,7 +288,7 @@ requirements:
       Check `cni.kind` in the environment file. If the file is correct, remove the other plugin, its interfaces and its
       files in `/etc/cni/net.d`, then restart the pods on the affected nodes.
     layer: control
-    causes: [route-loss, NET-MTU-011]
+    causes: [route-loss]
 
   MESH-CP-018:
     title: Global Services balance across the connected clusters, and none is in a database namespace.

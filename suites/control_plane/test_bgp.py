@@ -1,8 +1,9 @@
-"""Verify Calico's route reflectors, BGPPeers and BGP sessions (NET-ROUTE, MESH-CP)."""
+"""Verify all BGP sessions of Calico's nodes (MESH-CP-015)."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from ipaddress import IPv4Address
 
 from meshproof import PathRef, requirement
 from meshproof.analysis.routing.bgp import (
@@ -12,117 +13,79 @@ from meshproof.analysis.routing.bgp import (
     is_local,
     peer_covers,
 )
+from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     Inventory,
     MeshConfiguration,
+    Node,
     Routing,
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
-from meshproof.model.formatting import group_by_location, pluralize, qualify_name
-from meshproof.model.measurements import format_counts, format_groups
+from meshproof.model.formatting import NodeKey, pluralize, qualify_name
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_counts
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 
 @requirement("MESH-CP-015", needs=["bgp"])
-def test_all_sessions_are_established(plan: Plan, inventory: Inventory, routing: Routing) -> Verdict:
-    """Verify that every configured BGP session is Established (MESH-CP-015)."""
+def test_all_sessions_are_established(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Verdict:
+    """Verify that every BGP session is declared and Established, and warn of missing passwords (MESH-CP-015)."""
     planned = {region.name for region in plan.regions}
     sessions = [session for session in routing.sessions if session.region in planned]
-    nodes = [node for node in inventory.nodes if node.region in planned]
-    owners = {
-        node.internal_ip: qualify_name((node.region, node.name))
-        for node in inventory.registered_nodes
-        if node.internal_ip
-    }
-    observed = {(session.region, session.node) for session in sessions}
-    down: defaultdict[tuple[str, str, str | None], list[tuple[str, str]]] = defaultdict(list)
+    nodes = {(node.region, node.name): node for node in planned_nodes(plan, inventory)}
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
+    undeclared: defaultdict[tuple[str, str], list[NodeKey]] = defaultdict(list)
+    down: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
     for session in sessions:
-        if not session.established:
-            address = session.peer_address
-            peer = (owners.get(address) if address else None) or str(address or session.name)
-            down[peer, describe_state(session), down_cause(session)].append((session.region, session.node))
+        key, address = (session.region, session.node), session.peer_address
+        peer = owners.get(address) if address else None
+        name = qualify_name((peer.region, peer.name)) if peer else str(address or session.name)
+        if key in nodes and address and not _may_be_declared(configuration, nodes[key], peer, address):
+            undeclared[name if peer else f"{name} (not a mesh node)", describe_state(session)].append(key)
+        elif not session.established:
+            down[name, describe_state(session), down_cause(session)].append(key)
+    violations = [
+        Finding(
+            PathRef(describe_nodes(affected, inventory), peer),
+            "only sessions that a BGPPeer declares",
+            f"undeclared session: {state}",
+            "the session was added to BIRD manually, or its BGPPeer was deleted",
+            Layer.SESSION,
+        )
+        for (peer, state), affected in undeclared.items()
+    ]
+    violations += (
+        Finding(PathRef(describe_nodes(affected, inventory), peer), "an Established session", state, cause)
+        for (peer, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1]))
+    )
+    observed = {(session.region, session.node) for session in sessions}
+    unauthenticated = Counter(peering.region for peering in configuration.peerings if not peering.authenticated)
     return conclude(
-        expected="every configured BGP session is Established",
+        expected="every BGP session is with a declared peer, and is Established",
         examined=len(sessions),
         what="BGP sessions",
         measured=format_counts((session.region for session in sessions if session.established), "Established in"),
-        violations=[
-            Finding(PathRef(describe_nodes(affected, inventory), peer), "an Established session", state, cause)
-            for (peer, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1]))
-        ],
-        gaps=[
-            *gap_findings(inventory.gaps),
-            *(
-                node_gap(node, "BGP sessions", routing.gaps)
-                for node in nodes
-                if (node.region, node.name) not in observed
-            ),
-        ],
-    )
-
-
-@requirement("MESH-CP-016")
-def test_sessions_are_with_declared_peers(
-    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
-) -> Verdict:
-    """Verify that every BGP session has a declared peer, and warn of BGPPeers without a password (MESH-CP-016)."""
-    nodes = {(node.region, node.name): node for node in inventory.nodes}
-    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
-    meshed = {identity.region for identity in configuration.identities if identity.full_node_mesh}
-    planned = {region.name for region in plan.regions}
-    sessions = [session for session in routing.sessions if session.region in planned]
-    undeclared = []
-    for session in sessions:
-        node = nodes.get((session.region, session.node))
-        if node is None or session.peer_address is None:
-            continue
-        peer = owners.get(session.peer_address)
-        if peer is None:
-            declared = any(
-                peering.peer_ip == session.peer_address and is_local(peering, node)
-                for peering in configuration.peerings
-            )
-        else:
-            declared = (node.region == peer.region and node.region in meshed) or any(
-                peer_covers(peering, node, peer) for peering in configuration.peerings
-            )
-        if not declared:
-            peer_name = qualify_name((peer.region, peer.name)) if peer else "not a mesh node"
-            undeclared.append(
-                ((node.region, node.name), (f"{session.peer_address} (" + peer_name + ")", describe_state(session)))
-            )
-    observed = {(session.region, session.node) for session in sessions}
-    unauthenticated: Counter[str] = Counter(
-        peering.region for peering in configuration.peerings if not peering.authenticated
-    )
-    return conclude(
-        expected="every BGP session is with a declared peer",
-        examined=len(sessions),
-        what="BGP sessions",
-        measured=format_groups((session.region, session.peer_address) for session in sessions),
-        violations=[
-            Finding(
-                PathRef(describe_nodes(affected, inventory), peer),
-                "only sessions that a BGPPeer declares",
-                f"undeclared session: {state}",
-                "the session was added to BIRD manually, or its BGPPeer was deleted",
-            )
-            for affected, peers in group_by_location(undeclared)
-            for peer, state in peers
-        ],
+        violations=violations,
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
             *identity_gaps(plan, configuration),
-            *(
-                node_gap(node, "BGP sessions", routing.gaps)
-                for key, node in nodes.items()
-                if node.region in planned and key not in observed
-            ),
+            *(node_gap(node, "BGP sessions", routing.gaps) for key, node in nodes.items() if key not in observed),
         ],
         warnings=[
             f"{region}: {pluralize(number, 'peering')} without a password (BGPPeer spec.password)"
             for region, number in sorted(unauthenticated.items())
         ],
-        reference_gaps=gap_findings(configuration.gaps),
     )
+
+
+def _may_be_declared(configuration: MeshConfiguration, node: Node, peer: Node | None, address: IPv4Address) -> bool:
+    """Return whether a BGPPeer or the node-to-node mesh accounts for a session, or some of them are unknown."""
+    if configuration.gaps:
+        return True
+    if peer is None:
+        return any(peering.peer_ip == address and is_local(peering, node) for peering in configuration.peerings)
+    meshed = any(each.full_node_mesh and each.region == node.region == peer.region for each in configuration.identities)
+    return meshed or any(peer_covers(peering, node, peer) for peering in configuration.peerings)

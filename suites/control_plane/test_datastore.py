@@ -227,101 +227,6 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
     )
 
 
-@requirement("MESH-CP-007")
-def test_clusters_trust_remote_cas(plan: Plan, federation: Federation) -> Verdict:
-    """Verify that all clusters trust a common CA or each other's CAs (MESH-CP-007)."""
-    settings = [setting for setting in federation.settings if setting.remote in regions_by_mesh_name(plan)]
-    with_ca = [setting for setting in settings if setting.trusted]
-    verified = {(item.seen_from, item.region) for item in federation.certificates if item.verified}
-    trust_counts = Counter(fingerprint for setting in with_ca for fingerprint in set(setting.trusted))
-    common, number = max(trust_counts.items(), key=lambda item: (item[1], item[0]), default=("", 0))
-    regions = regions_by_mesh_name(plan)
-    unproven = [
-        setting
-        for setting in with_ca
-        if number < len(with_ca) and (setting.region, regions[setting.remote].name) not in verified
-    ]
-    outliers = [setting for setting in unproven if common not in setting.trusted]
-    return conclude(
-        expected="all clusters trust a common CA or each other's CAs",
-        examined=len(with_ca),
-        what="remote cluster configurations",
-        measured=format_values(map(_abbreviate, trust_counts), "CA"),
-        violations=[
-            Finding(
-                describe_config(plan, setting),
-                f"the CA that {number} of {len(with_ca)} configurations trust ({_abbreviate(common)})",
-                f"trusts {format_list(map(_abbreviate, setting.trusted))}",
-                "the cluster was installed with its own CA, and CA certificates were not exchanged",
-            )
-            for setting in outliers
-        ],
-        gaps=[
-            *gap_findings(federation.gaps, "settings", "certificates"),
-            *missing_region_gaps(plan, (setting.region for setting in settings), "its trusted CAs"),
-            *(
-                Finding(
-                    describe_config(plan, setting),
-                    "a trusted CA",
-                    "none was observed",
-                )
-                for setting in settings
-                if not setting.trusted
-            ),
-            *(
-                Finding(
-                    describe_config(plan, setting),
-                    "its CA to be trusted",
-                    "not verified",
-                )
-                for setting in unproven
-                if not outliers and regions[setting.remote].name != setting.region
-            ),
-        ],
-    )
-
-
-@requirement("MESH-CP-009")
-def test_credentials_are_present(plan: Plan, federation: Federation) -> Verdict:
-    """Verify that every remote cluster configuration has a CA and a key pair or token (MESH-CP-009)."""
-    regions = regions_by_mesh_name(plan)
-    settings = [
-        setting
-        for setting in federation.settings
-        if setting.remote in regions and regions[setting.remote].name != setting.region
-    ]
-    return conclude(
-        expected="every cluster has a CA certificate and client credentials for each remote cluster",
-        examined=len(settings),
-        what="remote cluster configurations",
-        measured=format_values(name for setting in settings for name in setting.credentials or ()),
-        violations=[
-            Finding(
-                describe_config(plan, setting),
-                "a CA certificate, and a client key pair or a token",
-                f"no {' and no '.join(missing)}"
-                + (f"; found {format_list(setting.credentials)}" if setting.credentials else ""),
-                "a Secret is missing or empty",
-            )
-            for setting in settings
-            if setting.credentials is not None and (missing := _missing_credentials(setting.credentials))
-        ],
-        gaps=[
-            *gap_findings(federation.gaps, "settings"),
-            *missing_region_gaps(plan, (setting.region for setting in settings), "its remote cluster credentials"),
-            *(
-                Finding(
-                    describe_config(plan, setting),
-                    "credentials",
-                    "not observed",
-                )
-                for setting in settings
-                if setting.credentials is None
-            ),
-        ],
-    )
-
-
 @requirement("MESH-CP-013")
 def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that the Cluster Mesh kvstore does not use the ports of k3s' embedded etcd (MESH-CP-013)."""
@@ -430,18 +335,6 @@ def _severity(trial: AccessTrial) -> tuple[bool, bool]:
 
 def _detail_suffix(trial: AccessTrial) -> str:
     return f" ({trial.detail})" if trial.detail else ""
-
-
-def _abbreviate(fingerprint: str) -> str:
-    return f"{fingerprint[:16]}…" if len(fingerprint) > 16 else fingerprint
-
-
-def _missing_credentials(credentials: tuple[str, ...]) -> list[str]:
-    present = set(credentials)
-    missing = [] if "ca" in present else ["ca"]
-    return (
-        missing if "token" in present else [*missing, *(name for name in ("certificate", "key") if name not in present)]
-    )
 
 
 def _verification_cause(certificate: DatastoreCertificate) -> str | None:

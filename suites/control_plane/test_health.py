@@ -7,7 +7,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from meshproof import NodeRef, RegionRef, Subject, requirement
-from meshproof.analysis.cni_state import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     Component,
@@ -27,6 +26,19 @@ MAX_MINOR_SKEW = 1
 """The minor version skew allowed between clusters, as during an upgrade."""
 
 _VERSION = re.compile(r"v?(\d+)\.(\d+)")
+
+FLANNEL_ANNOTATION = "flannel.alpha.coreos.com/"
+K3S_ARGUMENTS = "k3s.io/node-args"
+"""The annotation that holds a k3s node's command-line arguments as JSON."""
+
+K3S_REQUIRED = (
+    (re.compile(r'--flannel-backend(=|", ?")none"'), "Flannel is enabled", "--flannel-backend=none"),
+    (
+        re.compile(r'--disable-network-policy(=true)?"(?!, ?"false")'),
+        "the k3s policy controller is enabled",
+        "--disable-network-policy",
+    ),
+)
 
 PLUGIN_PODS = {
     "aws-node": "the AWS VPC CNI",

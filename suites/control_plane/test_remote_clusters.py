@@ -1,4 +1,4 @@
-"""Verify each cluster's configuration for, and connections to, remote datastores (NET-ROUTE, MESH-CP)."""
+"""Verify each cluster's configuration for, and connections to, remote datastores (MESH-CP)."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap, remote_ref
 from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import (
+    format_list,
     group_by_location,
     missing_region_gaps,
     pluralize,
@@ -76,13 +77,14 @@ def test_all_clusters_are_connected(plan: Plan, federation: Federation) -> Verdi
 
 @requirement("MESH-CP-008")
 def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> Verdict:
-    """Verify that every cluster has an endpoint configured for exactly the planned remote clusters (MESH-CP-008)."""
+    """Verify that every cluster has an endpoint and credentials for exactly the other clusters (MESH-CP-008)."""
     settings: defaultdict[str, dict[str, RemoteClusterConfig]] = defaultdict(dict)
     for setting in federation.settings:
         settings[setting.region][setting.remote] = setting
     observed = _observed_regions(federation) | set(settings)
     unread = {gap.region for gap in federation.gaps if "settings" in gap.parts}
     violations: list[Finding] = []
+    gaps = gap_findings(federation.gaps, "settings")
     examined = 0
     for region in plan.regions:
         if region.name not in observed:
@@ -103,19 +105,31 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
             )
             for name in sorted(present.keys() - expected - {mesh_name(region)})
         ]
-        violations += [
-            Finding(ClusterRef(region.name) + f": configuration for {name}", "a host and port", "no endpoint")
-            for name in sorted(expected & present.keys())
-            if not (present[name].host and present[name].port)
-        ]
+        for name in sorted(expected & present.keys()):
+            subject, credentials = ClusterRef(region.name) + f": configuration for {name}", present[name].credentials
+            if not (present[name].host and present[name].port):
+                violations.append(Finding(subject, "a host and port", "no endpoint"))
+            if credentials is None:
+                gaps.append(Finding(subject, "credentials", "not observed"))
+                continue
+            needed = ("ca",) if "token" in credentials else ("ca", "certificate", "key")
+            if missing := [kind for kind in needed if kind not in credentials]:
+                found = f"; found {format_list(credentials)}" if credentials else ""
+                violations.append(
+                    Finding(
+                        subject,
+                        "a CA certificate, and a client key pair or a token",
+                        f"no {' and no '.join(missing)}{found}",
+                        "a Secret is missing or empty",
+                    )
+                )
     return conclude(
-        expected="every cluster is configured for exactly the planned remote clusters",
+        expected="every cluster has an endpoint and credentials for exactly the planned remote clusters",
         examined=examined,
         what="remote cluster configurations",
         measured=format_groups((each.remote, f"{each.host}:{each.port}") for each in federation.settings),
         violations=violations,
-        gaps=gap_findings(federation.gaps, "settings")
-        + missing_region_gaps(plan, observed, "its remote cluster configurations"),
+        gaps=gaps + missing_region_gaps(plan, observed, "its remote cluster configurations"),
     )
 
 

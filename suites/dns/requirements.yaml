@@ -1,7 +1,7 @@
 # The fields are described in docs/internals/catalogue.md.
 area: NET-DNS
 name: DNS
-depends_on: [NET-UNDR-006, NET-POD-001, NET-DNS-005]
+depends_on: [NET-UNDR-006, NET-POD-002, NET-DNS-005]
 
 requirements:
   NET-DNS-001:
@@ -10,16 +10,18 @@ requirements:
     confirm: corefile
     method:
       observation: >-
-        Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. A region's
-        zone is `NAMESPACE.svc.DOMAIN`. Zones outside the cluster domains and the cluster's own zone are ignored. Not
-        applicable with `regions[].clusterset_id`.
+        Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount, and looks up
+        the namespace of each forwarded zone. A region's zone is `NAMESPACE.svc.DOMAIN`. Zones outside the cluster
+        domains are ignored. Not applicable with `regions[].clusterset_id`.
       met: >-
-        Queries for each other region's zone reach a `forward` for exactly that zone, and no further zone is forwarded.
-        A cluster domain that only one region has may be forwarded as a whole.
-      violated: A remote zone has no `forward`, another plugin serves it first, or an unplanned zone is forwarded.
+        Queries for each other region's zone reach a `forward` for exactly that zone, its namespace exists in that
+        region, and no further zone is forwarded. A cluster domain that only one region has may be forwarded as a whole.
+      violated: >-
+        A remote zone has no `forward`, another plugin serves it first, its namespace does not exist, or an unplanned
+        zone is forwarded, such as that of `kube-system`.
       inconclusive: >-
-        A configuration, an import or a `rewrite` rule could not be evaluated, two regions have the same zone, a
-        resolver outside the cluster resolves the zone, or a plugin such as `grpc` takes the place of `forward`.
+        A configuration, a namespace, an import or a `rewrite` rule could not be evaluated, two regions have the same
+        zone, a resolver outside the cluster resolves the zone, or a plugin such as `grpc` takes the place of `forward`.
     remedy: >-
       Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, add a
       server block with `forward` for each remote zone to the Corefile (with kube-dns, an entry to `stubDomains`), and
@@ -45,26 +47,6 @@ requirements:
       Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, remove
       the forward for the cluster's own zone, and forward each remote zone directly to the cluster that owns it. If the
       cluster domain is an alias, list it in the kubernetes plugin or `rewrite` it.
-    layer: dns
-    causes: [dns-failure, NET-POD-008]
-
-  NET-DNS-003:
-    title: Every forwarded zone in a cluster domain covers a namespace that exists in its region.
-    severity: critical
-    confirm: corefile
-    method:
-      observation: >-
-        Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Looks up the
-        namespace of each forwarded zone in a cluster domain in the region that owns it. Not applicable with
-        `regions[].clusterset_id`.
-      met: >-
-        Every such zone is named after the planned namespace of a region, and that namespace exists there. In a region's
-        own domain, any existing namespace is accepted, and the whole domain stands for the planned one.
-      violated: A zone matches no planned namespace, or the namespace does not exist.
-      inconclusive: A configuration, an imported file or a namespace could not be read, or no such zone is forwarded.
-    remedy: >-
-      Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct,
-      correct the zone name or create the namespace.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
@@ -114,62 +96,49 @@ requirements:
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-006:
-    title: The name of every planned database pod that has an address resolves to it in every cluster.
+    title: The names of all database pods and Services resolve to their current addresses in every cluster.
     severity: blocker
     needs: [database-pods]
     method:
       observation: >-
-        One probe pod per region queries its cluster DNS for the A record of every planned database pod, over UDP and
-        TCP. TCP failures are left to NET-DNS-013. A query that returns SERVFAIL or responds late is retried once.
-      met: Every response contains exactly the pod's current IP. Truncated UDP responses produce a remark.
-      violated: A name does not resolve, resolves to another address, or resolves although no such pod has an IP.
-      inconclusive: >-
-        Pods could not be listed, a command in a database pod or a probe failed, or a region was not queried.
-    remedy: >-
-      If the name fails in its own cluster, check the headless Service and the pod's `hostname` and `subdomain` (a
-      StatefulSet's `serviceName`). Otherwise check the zone's `forward` and `cache` in the querying cluster.
-    layer: dns
-    symptom_of: [pod-records-missing, remote-dns-unreachable]
-    causes: [dns-failure, NET-POD-008]
-
-  NET-DNS-007:
-    title: The names by which database pods join each other resolve inside database pods.
-    severity: critical
-    needs: [database-pods, secrets]
-    method:
-      observation: >-
-        Runs `getent ahostsv4 POD.SERVICE.NAMESPACE` in every database pod for every planned database pod, and reads
-        `/etc/resolv.conf`. With `regions[].cluster_domain` or `clusterset_id`, looks up the FQDN instead.
-      met: Every name resolves to its pod's IP. An `ndots` of 2 or less produces a remark.
-      violated: A name is not found, times out after 6 s or resolves to another address.
-      inconclusive: Pods could not be listed, or the lookup could not run, for example because the image lacks `getent`.
-    remedy: >-
-      Check that the pods' `dnsPolicy` and `dnsConfig` keep `svc.cluster.local` in the search list, and that the FQDNs
-      resolve (NET-DNS-006).
-    layer: dns
-    symptom_of: [pod-records-missing, remote-dns-unreachable]
-    causes: [dns-failure, NET-POD-008]
-
-  NET-DNS-008:
-    title: The headless Service of a remote region lists all its database pods, and the public Service resolves.
-    severity: critical
-    needs: [database-pods]
-    method:
-      observation: >-
-        One probe pod per region queries its cluster DNS for the A and SRV (first named port) records of every region's
-        headless Service, and the A record of its public Service, over UDP and TCP. No connection is made to the
-        addresses. In a ClusterSet, SRV records and the public Service are queried only locally.
+        One probe pod per region queries its cluster DNS over UDP and TCP for the A records of every planned database
+        pod and of every region's headless and public Service, and the SRV records of the headless one (first named
+        port). In a ClusterSet, SRV records and the public Service are queried only locally. TCP failures are left to
+        NET-DNS-013. A query that returns SERVFAIL or responds late is retried once.
       met: >-
-        The headless Service resolves to exactly the IPs of the `database.replicas` pods. Its SRV records name exactly
-        those pods, with a port of the Service. The public Service resolves to its ClusterIP or, if headless, to the pod
-        IPs.
+        A pod's name resolves to exactly its IP, and the headless Service to exactly those of the `database.replicas`
+        pods. The SRV records name exactly those pods, with a port of the Service. The public Service resolves to its
+        ClusterIP or, if headless, to the pod IPs. Truncated UDP responses produce a remark.
       violated: A record is missing, stale or unexpected, or the public Service does not exist.
       inconclusive: >-
         Pods or Services could not be listed, a command in a database pod or a probe failed, or a region was not
         queried.
     remedy: >-
-      Check `database.service`, `public_service` and `replicas` in the environment file. If the file is correct, check
-      the Services' selectors and the forwarding of the zone.
+      Check `database.service`, `public_service` and `replicas` in the environment file. If a name fails in its own
+      cluster, check the Services' selectors and the pod's `hostname` and `subdomain` (a StatefulSet's `serviceName`).
+      Otherwise check the zone's `forward` and `cache` in the querying cluster.
+    layer: dns
+    symptom_of: [pod-records-missing, remote-dns-unreachable]
+    causes: [dns-failure, NET-POD-008]
+
+  NET-DNS-007:
+    title: Database pods have their planned FQDN, and resolve the names by which they join each other.
+    severity: critical
+    needs: [database-pods, secrets]
+    method:
+      observation: >-
+        In every database pod, runs `hostname -f` and `getent ahostsv4 POD.SERVICE.NAMESPACE` for every planned database
+        pod, and reads `/etc/resolv.conf`. With `regions[].cluster_domain` or `clusterset_id`, looks up the FQDN
+        instead.
+      met: >-
+        The FQDN is `POD.SERVICE.NAMESPACE.svc.DOMAIN`, and every name resolves to its pod's IP. `cluster.local` is
+        accepted too, because `regions[].cluster_domain` may be an alias. An `ndots` of 2 or less produces a remark.
+      violated: A pod has another FQDN, or a name is not found, times out after 6 s or resolves to another address.
+      inconclusive: Pods could not be listed, or a command could not run, for example because the image lacks `getent`.
+    remedy: >-
+      For a wrong FQDN, check `database.service` in the environment file, then set the StatefulSet's `serviceName` or
+      the pod's `subdomain` to the headless Service. Otherwise check that the pods' `dnsPolicy` and `dnsConfig` keep
+      `svc.cluster.local` in the search list, and that the FQDNs resolve (NET-DNS-006).
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -357,39 +326,3 @@ requirements:
       the DNS ports to the node subnets. Use internal load balancers.
     layer: dns
     affects_service: false
-
-  NET-DNS-018:
-    title: Names in the kube-system namespace of a remote cluster with the same cluster domain do not resolve.
-    severity: normal
-    confirm: corefile
-    method:
-      observation: >-
-        One probe pod per region queries its cluster DNS over UDP for the record of one kube-dns endpoint of each remote
-        cluster. kube-dns has no such record, so its clients' configuration decides. Not applicable if every region has
-        its own cluster domain.
-      met: Every query returns NXDOMAIN, or NOERROR without an address.
-      violated: A name resolves, or is forwarded although the remote cluster runs kube-dns.
-      inconclusive: A query gets no response or another code, or a remote cluster was not queried.
-    remedy: >-
-      Forward only the zones of the database namespaces, not `kube-system` or a parent zone such as `svc.cluster.local`.
-    layer: dns
-    affects_service: false
-    symptom_of: [remote-dns-unreachable]
-
-  NET-DNS-019:
-    title: Every database pod's FQDN lies under the planned headless Service.
-    severity: normal
-    needs: [database-pods, secrets]
-    method:
-      observation: Runs `hostname -f` in every database pod. Pods usually advertise this name to their peers.
-      met: >-
-        The output is `POD.SERVICE.NAMESPACE.svc.DOMAIN`. `cluster.local` is accepted too, because
-        `regions[].cluster_domain` may be an alias.
-      violated: The output is another name.
-      inconclusive: There are no database pods, or the command could not run or printed nothing.
-    remedy: >-
-      Check `database.service` in the environment file. If the file is correct, set the StatefulSet's `serviceName` to
-      the headless Service. A pod without a StatefulSet needs it as `subdomain`, and its own name as `hostname`.
-    layer: dns
-    symptom_of: [pod-records-missing]
-    causes: [dns-failure, NET-POD-008]

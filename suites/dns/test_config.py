@@ -50,7 +50,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import Plan
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
@@ -64,12 +64,12 @@ _NO_FORWARDING = not_applicable(
 
 @requirement("NET-DNS-001")
 def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
-    """Verify that every cluster forwards exactly the zones of the other regions (NET-DNS-001)."""
+    """Verify that every cluster forwards exactly the zones of the other regions, which exist (NET-DNS-001)."""
     if plan.uses_clusterset:
         return _NO_FORWARDING
     corefiles = server_corefiles(dns)
     violations: list[Finding] = []
-    gaps = _config_gaps(plan, dns)
+    gaps = _config_gaps(plan, dns, "namespaces")
     for region, other in plan.ordered_pairs():
         if region.name not in corefiles or remote_forward(plan, dns, region.name, other.name):
             continue
@@ -82,12 +82,27 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
             violations.append(Finding(subject, expected, _describe_handling(match)))
         else:
             violations.append(Finding(subject, expected, "no server block", _describe_handling(match)))
+    namespaces = dict(dns.namespaces)
+    for client, rule in _cluster_zone_forwards(plan, dns):
+        subject, domain = zone_ref(plan, client, rule.zone), cluster_domain_of(plan, rule.zone)
+        planned = sorted(zone_of(plan, other.name) for other in plan.others(client))
+        owners = {namespace_of(plan, each.name): each.name for each in plan.regions if each.cluster_domain == domain}
+        name = zone_namespace(plan, rule.zone)
+        # A region that has a cluster domain to itself may share all of it.
+        owner = domain_owner(plan, rule.zone) or owners.get(name)
+        if owner is None or (owner == client and rule.zone != zone_of(plan, client)):
+            observed = f"unplanned forward at {rule.forward.position}{did_you_mean(name, owners)}"
+            violations.append(Finding(subject, f"only the zones {format_list(planned)} to be forwarded", observed))
+        elif owner not in namespaces:
+            gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
+        elif (name := name or namespace_of(plan, owner)) not in namespaces[owner]:
+            violations.append(Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}"))
     return conclude(
         expected="every cluster forwards the zones of exactly the other regions",
         examined=len(corefiles),
         what="Corefiles",
         measured=format_groups((region.name, rule.zone) for region, _, rule in planned_forwards(plan, dns)),
-        violations=dict.fromkeys((*violations, *_unplanned_forwards(plan, dns))),
+        violations=dict.fromkeys(violations),
         gaps=gaps + _unread_imports(dns),
     )
 
@@ -127,18 +142,6 @@ def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> b
     )
 
 
-def _unplanned_forwards(plan: Plan, dns: Dns) -> Iterator[Finding]:
-    """A region that has a cluster domain to itself may share all of it."""
-    for region, rule in _cluster_zone_forwards(plan, dns):
-        planned = sorted(zone_of(plan, other.name) for other in plan.others(region))
-        if rule.zone not in (*planned, zone_of(plan, region)) and domain_owner(plan, rule.zone) in (None, region):
-            yield Finding(
-                zone_ref(plan, region, rule.zone),
-                f"only the zones {format_list(planned)} to be forwarded",
-                f"unplanned forward at {rule.forward.position}",
-            )
-
-
 @requirement("NET-DNS-002")
 def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no cluster forwards its own zone and that there is no forwarding loop (NET-DNS-002)."""
@@ -175,39 +178,6 @@ def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
         violations=violations,
         gaps=_config_gaps(plan, dns, "frontends") + _unread_imports(dns),
         warnings=warnings,
-    )
-
-
-@requirement("NET-DNS-003")
-def test_zones_match_namespaces(plan: Plan, dns: Dns) -> Verdict:
-    """Verify that every forwarded zone matches an existing namespace of its region (NET-DNS-003)."""
-    if plan.uses_clusterset:
-        return _NO_FORWARDING
-    namespaces, forwards = dict(dns.namespaces), _cluster_zone_forwards(plan, dns)
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
-    for region, rule in forwards:
-        subject, domain = (
-            zone_ref(plan, region, rule.zone) + f" ({rule.address.position})",
-            cluster_domain_of(plan, rule.zone),
-        )
-        owners = {namespace_of(plan, each.name): each.name for each in plan.regions if each.cluster_domain == domain}
-        name = zone_namespace(plan, rule.zone)
-        owner = domain_owner(plan, rule.zone) or owners.get(name)
-        if owner is None:
-            observed = f"namespace {name!r} is not planned for any region{did_you_mean(name, owners)}"
-            violations.append(Finding(subject, "to match the namespace of another region", observed))
-        elif owner not in namespaces:
-            gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
-        elif (name := name or namespace_of(plan, owner)) not in namespaces[owner]:
-            violations.append(Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}"))
-    return conclude(
-        expected="every forwarded zone matches an existing namespace of its region",
-        examined=len(forwards),
-        what="forwarded zones",
-        measured=format_values(rule.zone for _, _, rule in planned_forwards(plan, dns)),
-        violations=violations,
-        gaps=gaps or _config_gaps(plan, dns, "namespaces") + _unread_imports(dns),
     )
 
 

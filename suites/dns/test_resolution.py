@@ -8,7 +8,6 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 
 from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, Subject, requirement
-from meshproof.analysis.dns.forwarding import trace_from_pod
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.service_samples import check_samples, describe_samples
@@ -25,9 +24,9 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import CLUSTER_DOMAIN, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Verdict, conclude
 
 SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
 
@@ -43,136 +42,83 @@ Deviation = tuple[str, str, str, str]
 
 
 @requirement("NET-DNS-006", needs=["database-pods"])
-def test_database_pod_names_resolve(plan: Plan, dns: Dns) -> Verdict:
-    """Verify that every database pod's name resolves to its current IP in every cluster (NET-DNS-006)."""
-    pods = {(member.region, _pod_fqdn(plan, member)): member for member in dns.members}
-    deviations: list[Deviation] = []
-    examined = 0
-    for response in _record_responses(dns, QueryPurpose.DATABASE_POD):
-        member = pods.get((response.region, response.name))
-        examined += 1
-        if member is None or member.address is None:
-            if response.addresses:
-                expected = "no A record (the pod is missing or has no IP)"
-                deviations.append(
-                    (
-                        response.source.region,
-                        response.region,
-                        f"{_first_label(response.name)}: {expected}",
-                        describe_dns_response(response),
-                    )
-                )
-        elif set(response.addresses) != {member.address}:
-            deviations.append(
-                (
-                    response.source.region,
-                    response.region,
-                    f"{member.pod}: {member.address}",
-                    describe_dns_response(response),
-                )
-            )
+def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
+    """Verify the records of the database's pods and Services in every cluster (NET-DNS-006)."""
+    public = database_of(plan).public_service
+    responses = [response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose)]
+    violations = _group_deviations(_wrong_records(plan, dns, responses), "database names")
+    queried = {response.region for response in responses if response.purpose is QueryPurpose.DATABASE_PUBLIC}
+    violations += (
+        Finding(ClusterRef(region), "a Service for SQL clients", f"Service {public} not found")
+        for region in sorted(queried - {service.region for service in dns.services if service.name == public})
+    )
     return conclude(
-        expected="every database pod's name resolves to its current IP in every cluster",
-        examined=examined,
-        what="responses for database pod names",
-        measured=_describe_answers(dns, QueryPurpose.DATABASE_POD),
-        violations=_group_deviations(deviations, "database pod names"),
+        expected="the names of all database pods and Services resolve to their current addresses in every cluster",
+        examined=len(responses),
+        what="responses for database names",
+        measured=_describe_answers(dns, *DATABASE_NAMES),
+        violations=violations,
         gaps=[
             *gap_findings(dns.gaps, "responses", "members"),
             *_missing_queries(plan, dns, QueryPurpose.DATABASE_POD),
-            *_failed_queries(dns, QueryPurpose.DATABASE_POD),
+            *_missing_queries(plan, dns, QueryPurpose.DATABASE_MEMBERS),
+            *_failed_queries(dns, *DATABASE_NAMES),
         ],
         warnings=_truncation_warnings(dns),
         reference_gaps=_listing_gaps(dns),
     )
 
 
-@requirement("NET-DNS-008", needs=["database-pods"])
-def test_headless_services_list_all_members(plan: Plan, dns: Dns) -> Verdict:
-    """Verify the A and SRV records of the database Services in every cluster (NET-DNS-008)."""
+def _wrong_records(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> Iterator[Deviation]:
+    """Compare the responses for database names with the pods and Services of their region."""
+    database = database_of(plan)
+    members = [(member, member.address) for member in dns.members if member.address]
+    pods = {(member.region, _pod_fqdn(plan, member)): {address} for member, address in members}
+    services = {(service.region, service.name): service for service in dns.services}
     pod_ips: defaultdict[str, set[IPv4Address]] = defaultdict(set)
     hosts: defaultdict[str, set[str]] = defaultdict(set)
-    for member in dns.members:
-        if member.address:
-            pod_ips[member.region].add(member.address)
-            hosts[member.region].add(_local_fqdn(plan, member))
-    services = {(service.region, service.name): service for service in dns.services}
-    deviations: list[Deviation] = []
-    examined = 0
-    for response in _record_responses(dns, QueryPurpose.DATABASE_MEMBERS):
-        examined += 1
-        replicas = database_of(plan).replicas_in(response.region)
-        listed = set(response.addresses)
-        for other in plan.others(response.region) if plan.uses_clusterset else ():
-            listed -= pod_ips[other.name] if headless_name(plan, other.name) == response.name else set()
-        if listed != pod_ips[response.region] or len(listed) != replicas:
-            expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(pod_ips[response.region]))}"
-            deviations.append(
-                (
-                    response.source.region,
-                    response.region,
-                    f"{_first_label(response.name)}: {expected}",
-                    describe_dns_response(response),
-                )
+    for member, address in members:
+        pod_ips[member.region].add(address)
+        hosts[member.region].add(_local_fqdn(plan, member))
+    for response in responses:
+        region, listed, observed = response.region, set(response.addresses), describe_dns_response(response)
+        if response.purpose is QueryPurpose.DATABASE_POD:
+            current = pods.get((region, response.name), set())
+            correct, expected = (
+                listed == current,
+                format_list(current) or "no A record (the pod is missing or has no IP)",
             )
-    for response in _record_responses(dns, QueryPurpose.DATABASE_PORTS):
-        examined += 1
-        service = services.get((response.region, database_of(plan).service))
-        ports = {port for _, port in service.ports} if service else set()
-        targets, stale = {host for host, _ in response.targets}, set(response.addresses) - pod_ips[response.region]
-        if targets != hosts[response.region] or stale or not {port for _, port in response.targets} <= ports:
-            observed = format_list(f"{host}:{port}" for host, port in response.targets) or describe_dns_response(
-                response
-            )
-            suffix = f" at {format_list(sorted(stale))}" if stale else ""
-            deviations.append(
-                (response.source.region, response.region, f"{response.name}: a target per pod", observed + suffix)
-            )
-    absent: set[str] = set()
-    for response in _record_responses(dns, QueryPurpose.DATABASE_PUBLIC):
-        service = services.get((response.region, database_of(plan).public_service))
-        if service is None:
-            absent.add(response.region)
+        elif response.purpose is QueryPurpose.DATABASE_MEMBERS:
+            for other in plan.others(region) if plan.uses_clusterset else ():
+                listed -= pod_ips[other.name] if headless_name(plan, other.name) == response.name else set()
+            replicas = database.replicas_in(region)
+            correct = listed == pod_ips[region] and len(listed) == replicas
+            expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(pod_ips[region]))}"
+        elif response.purpose is QueryPurpose.DATABASE_PORTS:
+            headless = services.get((region, database.service))
+            ports = {port for _, port in headless.ports} if headless else set()
+            targets, stale = {host for host, _ in response.targets}, listed - pod_ips[region]
+            correct = targets == hosts[region] and not stale and {port for _, port in response.targets} <= ports
+            expected = "a target per pod"
+            observed = format_list(f"{host}:{port}" for host, port in response.targets) or observed
+            observed += f" at {format_list(sorted(stale))}" if stale else ""
+        elif public := services.get((region, database.public_service)):
+            current = {public.address} if public.address else pod_ips[region]
+            correct, expected = listed == current, format_list(sorted(current))
+        else:
             continue
-        examined += 1
-        expected_ips = {service.address} if service.address else pod_ips[response.region]
-        if set(response.addresses) != expected_ips:
-            expected = f"{service.name}: {format_list(sorted(filter(None, expected_ips)))}"
-            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
-    return conclude(
-        expected="the headless Service of every region lists all its database pods, and the public one resolves",
-        examined=examined,
-        what="responses for database Service names",
-        measured=_describe_answers(dns, QueryPurpose.DATABASE_MEMBERS, QueryPurpose.DATABASE_PUBLIC),
-        violations=[
-            *_group_deviations(deviations, "database Services"),
-            *(
-                Finding(
-                    ClusterRef(region),
-                    "a Service for SQL clients",
-                    f"Service {database_of(plan).public_service} not found",
-                )
-                for region in sorted(absent)
-            ),
-        ],
-        gaps=[
-            *gap_findings(dns.gaps, "responses", "members"),
-            *_missing_queries(plan, dns, QueryPurpose.DATABASE_MEMBERS),
-            *_failed_queries(
-                dns, QueryPurpose.DATABASE_MEMBERS, QueryPurpose.DATABASE_PORTS, QueryPurpose.DATABASE_PUBLIC
-            ),
-        ],
-        reference_gaps=_listing_gaps(dns),
-    )
+        if not correct:
+            yield response.source.region, region, f"{response.name.partition('.')[0]}: {expected}", observed
 
 
 @requirement("NET-DNS-007", needs=["database-pods"])
 def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdict:
-    """Verify that the short names of the join list resolve inside database pods (NET-DNS-007)."""
+    """Verify that database pods have their planned FQDN and resolve the names of the join list (NET-DNS-007)."""
     addresses = {database_of(plan).join_name(member.region, member.pod): member.address for member in dns.members}
     violations: list[Finding] = []
     examined = 0
     warnings: list[str] = []
+    gaps = gap_findings(dns.gaps, "members")
     for member in dns.members:
         examined += len(member.short_names)
         mismatches = [
@@ -181,6 +127,16 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
             if address is None or address != addresses.get(name)
         ]
         subject = f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region)
+        planned = _local_fqdn(plan, member)
+        # The kubelet keeps its default domain if the planned one is an alias.
+        aliased = planned.removesuffix(plan.region(member.region).cluster_domain) + CLUSTER_DOMAIN
+        if not member.full_name:
+            gaps.append(Finding(subject, f"`hostname -f` to print {planned}", "no output from `hostname -f`"))
+        elif member.full_name not in (planned, aliased):
+            reason = "the pod's hostname or subdomain is not set, or the headless Service has a different name"
+            violations.append(Finding(subject, f"`hostname -f` to print {planned}", member.full_name, reason))
+        if member.lookup_error or not member.short_names:
+            gaps.append(Finding(subject, "a lookup of the short names", member.lookup_error or "no lookup was made"))
         searched = [name for name, _ in member.short_names if ".svc." not in name]
         if mismatches:
             cause = (
@@ -194,22 +150,13 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
                 f"{subject}: with ndots:{member.ndots}, short names go to the external resolver as absolute names "
                 "before the search list is tried"
             )
-    unread = [
-        Finding(
-            f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region),
-            "a lookup of the short names",
-            member.lookup_error or "no lookup was made",
-        )
-        for member in dns.members
-        if member.lookup_error or not member.short_names
-    ]
     return conclude(
-        expected="the short names of the join list resolve inside database pods",
+        expected="database pods have their planned FQDN, and resolve the short names of the join list",
         examined=examined,
         what="short name lookups in database pods",
         measured=format_groups(lookup for member in dns.members for lookup in member.short_names),
         violations=violations,
-        gaps=[*gap_findings(dns.gaps, "members"), *unread],
+        gaps=gaps,
         warnings=warnings,
         reference_gaps=_listing_gaps(dns),
     )
@@ -433,78 +380,6 @@ def test_dns_is_not_exposed_to_internet(dns: Dns, underlay: Underlay) -> Verdict
     )
 
 
-@requirement("NET-DNS-018")
-def test_remote_kube_system_names_do_not_resolve(plan: Plan, dns: Dns) -> Verdict:
-    """Verify that names in a remote cluster's kube-system namespace do not resolve (NET-DNS-018)."""
-    expected = "names in kube-system of a remote cluster do not resolve"
-    if len({region.cluster_domain for region in plan.regions}) == len(plan.regions):
-        return not_applicable(expected, "every region has its own cluster domain, which may be forwarded as a whole")
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
-    hashed = {server.region for server in dns.servers if server.kube_dns}
-    examined = 0
-    for response in _local_responses(dns, QueryPurpose.PRIVATE, ProbeProtocol.UDP):
-        subject = (
-            f"{response.name} of " + RegionRef(response.region) + ", queried from " + RegionRef(response.source.region)
-        )
-        # kube-dns names endpoints by a hash, so its NXDOMAIN proves nothing and the configuration decides.
-        hops = trace_from_pod(dns, response.source.region, response.name)
-        if response.addresses:
-            violations.append(
-                Finding(
-                    subject,
-                    "NXDOMAIN: kube-system is not shared",
-                    describe_dns_response(response),
-                    "a forwarded zone is too broad",
-                )
-            )
-        elif response.region in hashed and not hops:
-            gaps.append(
-                Finding(subject, "the DNS configuration to be observed", "kube-dns has no such record to query")
-            )
-        elif response.region in hashed and (forward := hops[-1].forward) and not hops[-1].authority:
-            violations.append(Finding(subject, "not to be forwarded", f"forwarded at {forward.position}"))
-        elif response.code in DEFINITIVE_RCODES:
-            examined += 1
-        else:
-            gaps.append(Finding(subject, "NXDOMAIN: kube-system is not shared", describe_dns_response(response)))
-    return conclude(
-        expected=expected,
-        examined=examined,
-        what="responses for remote kube-system names",
-        measured=format_counts(each.code for each in dns.responses if each.purpose is QueryPurpose.PRIVATE),
-        violations=violations,
-        gaps=[*gap_findings(dns.gaps, "responses"), *gaps, *_missing_queries(plan, dns, QueryPurpose.PRIVATE)],
-    )
-
-
-@requirement("NET-DNS-019", needs=["database-pods"])
-def test_database_pods_have_planned_fqdn(plan: Plan, dns: Dns) -> Verdict:
-    """Verify that every database pod has its planned FQDN (NET-DNS-019)."""
-    violations: list[Finding] = []
-    gaps = gap_findings(dns.gaps, "members")
-    for member in dns.members:
-        subject, planned = (
-            f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region),
-            _local_fqdn(plan, member),
-        )
-        # The kubelet keeps its default domain if the planned one is an alias.
-        aliased = planned.removesuffix(plan.region(member.region).cluster_domain) + CLUSTER_DOMAIN
-        if not member.full_name:
-            gaps.append(Finding(subject, f"`hostname -f` to print {planned}", "no output from `hostname -f`"))
-        elif member.full_name not in (planned, aliased):
-            cause = "the pod's hostname or subdomain is not set, or the headless Service has a different name"
-            violations.append(Finding(subject, f"`hostname -f` to print {planned}", member.full_name, cause))
-    return conclude(
-        expected="every database pod has its planned FQDN",
-        examined=sum(bool(member.full_name) for member in dns.members),
-        what="database pod FQDNs",
-        measured=format_values(member.full_name for member in dns.members),
-        violations=violations,
-        gaps=gaps,
-    )
-
-
 def _listing_gaps(dns: Dns) -> list[Finding]:
     """Return gaps for clusters whose pods and Services, and hence the expected records, are unknown."""
     observed = {each.region for each in dns.configurations}
@@ -518,10 +393,6 @@ def _pod_fqdn(plan: Plan, member: DatabasePodDns) -> str:
 def _local_fqdn(plan: Plan, member: DatabasePodDns) -> str:
     """Return the name in the pod's cluster domain, which differs from `_pod_fqdn` only in a ClusterSet."""
     return f"{member.pod}.{database_of(plan).service}.{zone_of(plan, member.region)}"
-
-
-def _first_label(name: str) -> str:
-    return name.partition(".")[0]
 
 
 def _local_responses(dns: Dns, purpose: QueryPurpose, protocol: ProbeProtocol) -> Iterator[DnsResponse]:
@@ -561,11 +432,7 @@ def _missing_queries(
     pairs = {(response.source.region, response.region) for response in _local_responses(dns, purpose, protocol)}
     expected: list[tuple[str, str]]
     if remote:
-        expected = [
-            (RegionRef(a.name), RegionRef(b.name))
-            for a, b in plan.ordered_pairs()
-            if purpose is not QueryPurpose.PRIVATE or a.cluster_domain == b.cluster_domain
-        ]
+        expected = [(RegionRef(a.name), RegionRef(b.name)) for a, b in plan.ordered_pairs()]
     else:
         expected = [(RegionRef(region.name), "") for region in plan.regions]
         pairs = {(source, "") for source, _ in pairs}

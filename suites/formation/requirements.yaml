@@ -71,58 +71,31 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-004:
-    title: Every region has the planned number of database pods, all Ready.
+    title: Every region has the planned number of database pods, which are Ready and pass their health checks.
     severity: critical
     confirm: database-pods
     needs: [database-workload]
     method:
-      observation: Reads the StatefulSets of the headless Service `database.service` or, without any, its pods.
-      met: The desired and the Ready pods both equal the region's planned replicas.
-      violated: A region has another number of pods, or a pod that is not Ready.
-      inconclusive: A cluster's StatefulSets or pods could not be listed.
+      observation: >-
+        Reads the StatefulSets of the headless Service `database.service` or, without any, its pods. Requests `/health`
+        and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every planned pod from its
+        own region, verifying the certificate against the planned CA.
+      met: >-
+        The desired and the Ready pods both equal the region's planned replicas, and every request returns 200. A failed
+        first attempt is a remark.
+      violated: >-
+        A region has another number of pods, a pod is not Ready, or a request and its repetition return another status,
+        fail TLS verification or get no response.
+      inconclusive: A cluster's StatefulSets or pods could not be listed, or a planned pod was not probed.
     remedy: >-
       Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
-      correct, run `kubectl describe pod` and read the log of the database container.
-    layer: sql
+      correct, run `kubectl describe pod` and read the log of the database container. If a pod responds to other pods
+      but is not Ready, find the host firewall rule or host policy that blocks the kubelet. If it does not respond,
+      check DNS, network policy and the console certificate (SEC-TLS-002).
+    layer: sql  # policy if only the kubelet gets no response
     symptom_of: [database-degraded]
     causes: [database-outage]
-    explains: [sql-errors, DB-FORM-018, DB-FORM-019]
-    depends_on: [DB-FORM-001]
-
-  DB-FORM-005:
-    title: A second attempt to initialise the database is rejected.
-    severity: normal
-    needs: [database, secrets]
-    method:
-      observation: >-
-        Runs `cockroach init`, with any `--cluster-name`, against the RPC port of one live node, from a pod that mounts
-        `database.client_secret` or else from the node's own pod. A pod that has not joined is never targeted. Not
-        tested if neither has the root client certificate. Not applicable to the PostgreSQL stand-in.
-      met: The command reports that the cluster has already been initialised.
-      violated: The command succeeds.
-      inconclusive: No planned pod is a live node, or the command fails for another reason.
-    remedy: >-
-      The pod may now be a separate cluster. Compare its cluster ID with that of the other nodes, and check its volume
-      and join list before clients write to it.
-    layer: sql
-    depends_on: [DB-FORM-001]
-
-  DB-FORM-006:
-    title: Before initialisation, database pods are Running but not Ready, and their readiness endpoint returns 503.
-    severity: minor
-    level: should
-    needs: [database-workload]
-    method:
-      observation: >-
-        Requests `/health?ready=1` from every pod and reads the pod's status. This state exists only before `cockroach
-        init`; afterwards the requirement is not tested. Not applicable to the PostgreSQL stand-in.
-      met: A node reports that it is waiting for initialisation, and every pod is Running, is not Ready and returns 503.
-      violated: While a node is waiting, a pod is Ready, is not Running or does not return 503.
-      inconclusive: No pod responded, or the pods could not be listed.
-    remedy: >-
-      Point the readiness probe at `/health?ready=1`. Check that all pods have started and that none was initialised
-      separately.
-    layer: sql
+    explains: [sql-errors, DB-FORM-018]
     depends_on: [DB-FORM-001]
 
   DB-FORM-007:
@@ -213,38 +186,24 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-011:
-    title: A row committed in one region is immediately visible in the others.
+    title: Clients in every region can read and write, and a committed row is immediately visible in the others.
     severity: blocker
     needs: [database]
     method:
       observation: >-
         Inserts a row into a temporary table from each region and, once the commit is acknowledged, reads it once from
         every other region. Follower reads are disabled.
-      met: Every read returns the row.
-      violated: A read succeeds but does not return the row.
-      inconclusive: The table could not be created, or a write or read failed.
-    remedy: >-
-      Check that all regions reach the same database cluster (DB-FORM-002), and that no proxy, cache or asynchronous
-      replica serves the reads.
-    layer: sql
-    symptom_of: [sql-errors, DB-FORM-012]
-    causes: [database-outage]
-    depends_on: [DB-FORM-001]
-
-  DB-FORM-012:
-    title: Clients in every region can read and write.
-    severity: blocker
-    needs: [database]
-    method:
-      observation: >-
-        Opens an SQL session from every region, inserts a row into a temporary table and reads the rows of the other
-        regions.
-      met: A read and a write succeed from every region.
-      violated: A region's clients cannot connect, or all their reads or writes fail.
+      met: A read and a write succeed from every region, and every read returns the row.
+      violated: >-
+        A region's clients cannot connect, all their reads or writes fail, or a read succeeds but does not return the
+        row.
       inconclusive: >-
-        A region's reads or writes were not attempted, or the server refused them: a login, a privilege, a guardrail or
-        licence throttling.
-    remedy: Check that enough nodes are live for a quorum and that they are reachable from the client's region.
+        The table could not be created, a single write or read failed or was not attempted, or the server refused them:
+        a login, a privilege, a guardrail or licence throttling.
+    remedy: >-
+      If statements fail, check that enough nodes are live for a quorum and are reachable from the client's region. If a
+      row is missing, check that all regions reach the same database cluster (DB-FORM-002), and that no proxy, cache or
+      asynchronous replica serves the reads.
     layer: sql
     symptom_of: [sql-errors]
     causes: [database-outage]
@@ -306,31 +265,6 @@ requirements:
     remedy: Add pod anti-affinity on `kubernetes.io/hostname`, and provide at least as many nodes as database pods.
     layer: hygiene  # matters only when a node fails
 
-  DB-FORM-016:
-    title: Every database pod has a store volume of the planned size, if any, and all its claims are bound.
-    severity: critical
-    confirm: volumes
-    needs: [database-workload]
-    method:
-      observation: >-
-        Reads every cluster's StorageClasses and the PersistentVolumeClaims of the planned pods. The store volumes
-        follow from `--store` and the mounts; if they cannot be determined, every claim counts as a store.
-      met: >-
-        Every pod has a store claim, and all claims are Bound. A default StorageClass exists if a claim template names
-        no class. If `database.storage` is set, store claims request exactly that size and have at least that capacity.
-      violated: >-
-        A needed default StorageClass or a store claim is missing, a claim is not Bound, or a store has the wrong size.
-      inconclusive: >-
-        StorageClasses, StatefulSets, pods or claims could not be listed. Also if a relative or computed `--store` path
-        matches no volume mount.
-    remedy: >-
-      Check `database.storage` in the environment file. If the file is correct, mark one StorageClass as the default and
-      read the provisioner's events with `kubectl describe pvc`.
-    layer: sql
-    causes: [database-outage]
-    # The pods cannot start.
-    explains: [database-node-down, pod-records-missing]
-
   DB-FORM-017:
     title: The nodes have allocatable CPU and memory for the requests of all planned database pods.
     severity: critical
@@ -372,26 +306,6 @@ requirements:
     explains: [sql-errors]
     depends_on: [DB-FORM-001]
 
-  DB-FORM-019:
-    title: The liveness and readiness endpoints of every database pod return 200 over HTTPS.
-    severity: normal
-    confirm: database-pods
-    needs: [database-workload]
-    method:
-      observation: >-
-        Requests `/health` and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every
-        planned pod from its own region, verifying the certificate against the planned CA.
-      met: Every request returns 200. A failed first attempt is a remark.
-      violated: A request and its repetition return another status, fail TLS verification or get no response.
-      inconclusive: A planned pod was not probed.
-    remedy: >-
-      For status 503, check in the pod's log whether the node is starting, is draining or has lost quorum. Without a
-      response, check DNS, network policy and the console certificate (SEC-TLS-002).
-    layer: sql
-    symptom_of: [database-degraded]
-    causes: [database-outage]
-    depends_on: [DB-FORM-001]
-
   DB-FORM-020:
     title: In every region, a PodDisruptionBudget allows at most one database pod to be evicted at a time.
     severity: normal
@@ -409,24 +323,6 @@ requirements:
     remedy: >-
       Apply one PodDisruptionBudget (`policy/v1`) with `maxUnavailable: 1` that selects the database's pods.
     layer: hygiene
-
-  DB-FORM-021:
-    title: Every cluster has its planned database namespace, and none that is planned only for other regions.
-    severity: critical
-    confirm: namespaces
-    needs: [database-workload]
-    method:
-      observation: Looks up the database namespaces of all regions in every cluster.
-      met: Every cluster has its own database namespace and no differently named one of another region.
-      violated: A cluster lacks its namespace or has that of another region.
-      inconclusive: A cluster's namespaces could not be read.
-    remedy: >-
-      Check `database.namespaces` in the environment file. If the file is correct, create each namespace in its own
-      cluster. Delete it from the other clusters after confirming that nothing in it is needed.
-    layer: sql
-    causes: [database-outage]
-    # The pods cannot start.
-    explains: [database-node-down, pod-records-missing]
 
   DB-FORM-022:
     title: Mean clock offsets stay below 80 % of the database's maximum, or below the budget if it has none.
@@ -449,23 +345,3 @@ requirements:
     # A node with too large a clock offset shuts down.
     explains: [database-node-down]
     depends_on: [DB-FORM-001]
-
-  DB-FORM-023:
-    title: Role bindings of the database's ServiceAccount name the namespace in which the database runs.
-    severity: minor
-    confirm: role-bindings
-    level: should
-    needs: [database-workload]
-    method:
-      observation: >-
-        Reads the RoleBindings of the database's namespaces and the ClusterRoleBindings that name
-        `database.service_account`. Only subjects named like the planned or the actual ServiceAccount are examined.
-      met: >-
-        Every such subject has the region's database namespace, explicitly or by a RoleBinding's default. Subjects of
-        ClusterRoleBindings that pods of another namespace use are ignored.
-      violated: Such a subject has another namespace.
-      inconclusive: Bindings or pods could not be listed, or no binding names the ServiceAccount.
-    remedy: >-
-      Check `database.namespaces` and `database.service_account` in the environment file. If the file is correct,
-      correct `subjects[].namespace` in the binding.
-    layer: hygiene

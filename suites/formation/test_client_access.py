@@ -1,19 +1,18 @@
-"""Check SQL and health endpoint access from every region."""
+"""Check SQL access from every region."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from meshproof import ObjectRef, PodRef, RegionRef, requirement
-from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of, planned_members
-from meshproof.analysis.formation.membership import OK, check_read_after_write
+from meshproof import ObjectRef, RegionRef, requirement
+from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
 from meshproof.analysis.formation.refusals import explain_refusal
 from meshproof.model.facts import (
     Database,
     Gateway,
 )
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.measurements import format_groups
+from meshproof.model.measurements import format_durations, format_groups
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Verdict, conclude
 
@@ -21,11 +20,6 @@ LICENCE_WARNING_DAYS = 30
 
 _NO_ANSWER = "the Service has no Ready endpoint, or traffic to it is blocked"
 _NO_SESSION = "the server answered, but is starting, is draining or has lost quorum"
-
-
-@requirement("DB-FORM-011")
-def test_read_after_write_across_regions(plan: Plan, database: Database) -> Verdict:
-    return check_read_after_write(plan, database)
 
 
 @requirement("DB-FORM-018")
@@ -60,11 +54,11 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
     )
 
 
-@requirement("DB-FORM-012")
+@requirement("DB-FORM-011")
 def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-012: verify that clients in every region can read and write."""
+    """DB-FORM-011: verify that clients in every region can write, and at once read the other regions' writes."""
     violations: list[Finding] = []
-    gaps = gap_findings(database.gaps, "gateways")
+    gaps = gap_findings(database.gaps, "gateways", "cross_region_reads")
     operations: tuple[tuple[str, Callable[[Gateway], bool | None]], ...] = (
         ("reads", lambda gateway: gateway.read),
         ("writes", lambda gateway: gateway.written),
@@ -83,13 +77,22 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
                 violations.append(Finding(subject, f"successful {operation}", detail or f"all {operation} failed"))
             elif not gaps:
                 gaps.append(Finding(subject, f"results of {operation}", detail or "not attempted"))
+    reads = {(read.written_in, read.read_in): read for read in database.cross_region_reads}
+    for source, target in plan.ordered_pairs():
+        read = reads.get((source.name, target.name))
+        subject = "written in " + RegionRef(source.name) + ", read in " + RegionRef(target.name)
+        if read and read.seen is False:
+            delay = f" {read.latency * 1000:.0f} ms after the commit" if read.latency is not None else ""
+            cause = "the read is stale, or went to a different database cluster"
+            violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause))
+        elif (read is None and not gaps) or (read and read.seen is None):
+            reason = explain_refusal(read.detail) or read.detail if read and read.detail else "not attempted"
+            gaps.append(Finding(subject, "a completed write and read", reason))
     return conclude(
-        expected="clients in every region can read and write",
-        examined=len({gateway.region for gateway in database.gateways}),
-        what="regions",
-        measured=format_groups(
-            ((each.region, each.node) for each in database.gateways if each.written), "wrote on node"
-        ),
+        expected="clients in every region can read and write, and a committed row is immediately visible in the others",
+        examined=len(reads),
+        what="cross-region reads",
+        measured=format_durations((read.latency for read in reads.values()), "read after"),
         violations=violations,
         gaps=gaps,
         warnings=list(_licence_warnings(database)),
@@ -104,34 +107,3 @@ def _licence_warnings(database: Database) -> Iterator[str]:
     elif database.licence_expiry and (days := database.licence_expiry / 86400) < LICENCE_WARNING_DAYS:
         when = f"expires in {days:.1f} days" if days > 0 else f"expired {-days:.1f} days ago"
         yield f"the licence {when}: a Trial licence throttles 7 days after expiry, and a Free one after 30"
-
-
-@requirement("DB-FORM-019")
-def test_health_endpoints_return_200(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-019: verify the liveness and readiness endpoints of every database pod."""
-    probed = {(response.region, response.pod) for response in database.health}
-    gaps = gap_findings(database.gaps, "health")
-    if not gaps:
-        gaps = [
-            Finding(str(member), "a health check result", "not probed")
-            for member in planned_members(plan, database.pods)
-            if (member.region, member.pod) not in probed
-        ]
-    return conclude(
-        expected=f"the health endpoints of every database pod return {OK} over HTTPS",
-        examined=len(database.health),
-        what="health checks",
-        measured=format_groups(((response.path, response.status) for response in database.health), "HTTP"),
-        violations=[
-            Finding(
-                PodRef(response.region, response.pod),
-                f"{OK} at {response.path}",
-                response.describe(),
-                None if response.status is None else "the node is starting, is draining or has lost quorum",
-            )
-            for response in database.health
-            if response.status != OK
-        ],
-        gaps=gaps,
-        warnings=[f"{x.region}/{x.pod}{x.path}: {x.describe()}" for x in database.health if x.first and x.status == OK],
-    )

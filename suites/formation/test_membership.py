@@ -2,38 +2,36 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
+from dataclasses import replace
+from itertools import permutations
 
-from meshproof import ObjectRef, PodRef, RegionRef, requirement
+from meshproof import ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,
     database_region_gaps,
     describe_database_node,
+    describe_replicas,
+    has_primary,
     host_of,
     is_external_name,
     is_stand_in,
     member_of,
     planned_members,
-    stand_in_lacks,
+    region_of_node,
 )
-from meshproof.analysis.formation.membership import check_links, check_live_nodes, gossip_gaps
 from meshproof.model.facts import (
     Database,
     DatabaseNode,
-    Workloads,
+    NodeRole,
 )
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Plan
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
-
-NOT_READY = 503
-READINESS = "/health?ready=1"
-WAITING = "waiting for cluster initialization"
-"""Part of CockroachDB's readiness response before `cockroach init`."""
+from meshproof.model.verdict import Finding, Verdict, conclude
 
 SHUTDOWN_OFFSET_FRACTION = 0.8
 """A CockroachDB node shuts down if its offset from half of its peers exceeds this fraction of --max-offset."""
@@ -41,12 +39,119 @@ SHUTDOWN_OFFSET_FRACTION = 0.8
 
 @requirement("DB-FORM-001")
 def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
-    return check_live_nodes(plan, database)
+    """DB-FORM-001: verify that every region has the planned number of live nodes."""
+    expected = f"live nodes in {len(plan.regions)} regions, {describe_replicas(plan)}"
+    names = [region.name for region in plan.regions]
+    current = current_nodes(plan, database)
+    node_regions = {node.name: region_of_node(plan, node) for node in database.nodes}
+    live = Counter(node_regions[node.name] for node in database.nodes if node.live)
+    unknown = [node for node in database.nodes if node.live is None]
+    gaps = gap_findings(database.gaps, "nodes")
+    gaps += [
+        Finding(describe_database_node(plan, node), "a liveness status", "liveness not reported") for node in unknown
+    ]
+    unlocated = sum(not node.has_descriptor for node in database.nodes if node.live)
+    gaps += gossip_gaps(plan, database)
+    violations = []
+    for region in plan.regions if database.nodes else ():
+        replicas = database_of(plan).replicas_in(region.name)
+        dead = [node for node in database.nodes if node.live is False and node_regions[node.name] == region.name]
+        too_few = live[region.name] + unlocated < replicas and region.name not in {
+            node_regions[node.name] for node in unknown
+        }
+        if too_few or live[region.name] > replicas:
+            detail = f"; {format_list(describe_database_node(plan, node) for node in dead)} not live" if dead else ""
+            violations.append(
+                Finding(
+                    "database in " + RegionRef(region.name),
+                    f"{pluralize(replicas, 'live node')}",
+                    f"{pluralize(live[region.name], 'live node')}{detail}",
+                    "a pod is down or cannot reach its peers" if live[region.name] < replicas else None,
+                )
+            )
+    violations += [
+        Finding(
+            describe_database_node(plan, node),
+            f"to be in one of {format_list(names)}",
+            f"its region is {node.region!r}",
+        )
+        for node in database.nodes
+        if node.live and node.has_descriptor and node_regions[node.name] not in names
+    ]
+    return conclude(
+        expected=expected,
+        examined=len(current),
+        what="database nodes",
+        measured=f"{live.total()} live, {describe_replicas(plan)}",
+        violations=violations,
+        gaps=gaps,
+        warnings=[
+            f"{describe_database_node(plan, node)} is dead but still a member: decommission it"
+            for node in database.nodes
+            if node not in current
+        ],
+    )
 
 
 @requirement("DB-FORM-010")
 def test_every_node_is_connected_to_every_other(plan: Plan, database: Database) -> Verdict:
-    return check_links(plan, database)
+    """DB-FORM-010: verify the connections between database nodes."""
+    nodes = {node.name: node for node in database.nodes}
+    known = {(link.source, link.target): link for link in database.links}
+    pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
+    for source, target in expected_links(replace(database, nodes=current_nodes(plan, database))):
+        pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
+    violations, missing = [], []
+    for (source_region, target_region), links in pairs.items():
+        subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
+        reported = [known.get(link) for link in links]
+        broken = [link for link in reported if link and link.healthy is False]
+        unreported = sum(link is None or link.healthy is None for link in reported)
+        if broken:
+            observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
+            detail = f": {broken[0].detail}" if broken[0].detail else ""
+            cause = "traffic in this direction is blocked, or a node is down"
+            violations.append(Finding(subject, "healthy connections", observed + detail, cause))
+        elif unreported:
+            missing.append(
+                Finding(subject, "the status of every connection", f"{unreported} of {len(links)} not reported")
+            )
+    return conclude(
+        expected=f"every node has a healthy connection to {'the primary' if has_primary(database) else 'every other'}",
+        examined=sum(map(len, pairs.values())),
+        what="inter-node connections",
+        measured=format_values(
+            f"{source} -> {target}: {len(links)} healthy" for (source, target), links in pairs.items()
+        ),
+        violations=violations,
+        gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
+    )
+
+
+def expected_links(database: Database) -> list[tuple[str, str]]:
+    """Return the (source, target) node names that must be connected.
+
+    Peers need a full mesh. With a primary, each standby needs a link to or from it, and all reported links count.
+    """
+    if not has_primary(database):
+        return list(permutations((node.name for node in database.nodes), 2))
+    names = {node.name for node in database.nodes}
+    pairs = [(link.source, link.target) for link in database.links if {link.source, link.target} <= names]
+    primaries = [node.name for node in database.nodes if node.role is NodeRole.PRIMARY]
+    for primary in primaries:
+        for standby in names.difference(primaries):
+            if (primary, standby) not in pairs and (standby, primary) not in pairs:
+                pairs.append((primary, standby))
+    return pairs
+
+
+def gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
+    """Return a gap for each current node whose address and locality are unknown."""
+    return [
+        Finding(f"node {node.name}", "its address and locality", "it has a liveness record but is not in gossip")
+        for node in current_nodes(plan, database)
+        if not node.has_descriptor
+    ]
 
 
 @requirement("DB-FORM-002")
@@ -113,74 +218,6 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
         measured=format_counts(node.locality for node in nodes),
         violations=violations,
         gaps=gaps,
-    )
-
-
-@requirement("DB-FORM-005", tested_if="a CockroachDB pod or client pod has root's certificate")
-def test_second_init_is_rejected(database: Database) -> Verdict:
-    """DB-FORM-005: verify that a second `cockroach init` is rejected."""
-    expected = "the database rejects a second init"
-    if is_stand_in(database):
-        return not_applicable(
-            expected, stand_in_lacks("init command: the first member bootstraps under a lock in etcd")
-        )
-    if reason := next((attempt.detail for attempt in database.init if attempt.lacks_client), ""):
-        return not_tested(expected, reason, opt_in=True)
-    return conclude(
-        expected=expected,
-        examined=sum(attempt.refused is not None for attempt in database.init),
-        what="init attempts",
-        measured=format_values(attempt.detail for attempt in database.init),
-        violations=[
-            Finding(
-                PodRef(attempt.region, attempt.pod), "rejection of a second init", f"init succeeded: {attempt.detail}"
-            )
-            for attempt in database.init
-            if attempt.refused is False
-        ],
-        gaps=[
-            *gap_findings(database.gaps, "init"),
-            *(
-                Finding(PodRef(attempt.region, attempt.pod), "the result of a second init", attempt.detail)
-                for attempt in database.init
-                if attempt.refused is None
-            ),
-        ],
-    )
-
-
-@requirement("DB-FORM-006", tested_if="CockroachDB is not yet initialised")
-def test_pods_wait_for_initialisation(database: Database, workloads: Workloads) -> Verdict:
-    """DB-FORM-006: verify that uninitialised pods are Running but not Ready."""
-    expected = f"before initialisation, pods are Running but not Ready, and {READINESS} returns {NOT_READY}"
-    if is_stand_in(database):
-        return not_applicable(expected, stand_in_lacks("uninitialised state"))
-    responses = [response for response in database.health if response.path == READINESS]
-    uninitialised = any(WAITING in response.detail for response in responses)
-    if not uninitialised and any(response.status is not None for response in responses):
-        return not_tested(expected, "needs a run before cockroach init: the database is initialised", opt_in=True)
-    pods = {(pod.region, pod.name): pod for pod in workloads.pods}
-    examined = [
-        (response, pods[key])
-        for response in responses
-        if uninitialised and (key := (response.region, response.pod)) in pods
-    ]
-    return conclude(
-        expected=expected,
-        examined=len(examined),
-        what="uninitialised pods",
-        measured=format_counts(f"{pod.phase} with HTTP {response.status}" for response, pod in examined),
-        violations=[
-            Finding(
-                PodRef(response.region, response.pod),
-                f"Running, not Ready, {NOT_READY} from {READINESS}",
-                f"{pod.phase}, {'Ready' if pod.ready else 'not Ready'}, {response.status or 'no response'}",
-                "the pod was initialised before the others, or its readiness probe uses a different path",
-            )
-            for response, pod in examined
-            if (pod.phase, pod.ready, response.status) != ("Running", False, NOT_READY)
-        ],
-        gaps=[*gap_findings(database.gaps, "health"), *gap_findings(workloads.gaps, "pods")],
     )
 
 

@@ -1,39 +1,36 @@
-"""Verify the database pods' readiness, anti-affinity, volumes, node capacity and disruption budgets (DB-FORM)."""
+"""Verify the database pods' readiness, anti-affinity, node capacity and disruption budgets (DB-FORM)."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from http import HTTPStatus
 from itertools import combinations
 from math import ceil
 from typing import Protocol, TypeVar
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import (
-    PlannedMember,
     database_of,
     database_region_gaps,
     describe_replicas,
-    expected_members,
+    planned_members,
 )
-from meshproof.analysis.parsers.cockroach import locate_stores
 from meshproof.model.facts import (
     COCKROACHDB,
-    DatabasePod,
+    Database,
     DisruptionBudget,
     NodeCapacity,
-    StatefulSet,
-    VolumeClaim,
     Workloads,
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Verdict, conclude
 
-BOUND = "Bound"
 GIB = 1 << 30
 
 LENIENT_S = 5
@@ -41,18 +38,44 @@ LENIENT_S = 5
 
 
 @requirement("DB-FORM-004")
-def test_stateful_sets_have_all_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-004: verify that every region has the planned number of Ready pods."""
+def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
+    """DB-FORM-004: verify that every region has the planned number of Ready pods, which pass their health checks."""
     unobserved = {gap.region for gap in workloads.gaps if gap.concerns("stateful_sets", "pods")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
+    healthy: dict[tuple[str, str], bool] = {}
+    for response in database.health:
+        pod = response.region, response.pod
+        healthy[pod] = healthy.get(pod, True) and response.status == HTTPStatus.OK
+    violations = [finding for region in regions if (finding := _readiness_finding(plan, workloads, region, healthy))]
+    violations += (
+        Finding(
+            PodRef(response.region, response.pod),
+            f"200 at {response.path}",
+            response.describe(),
+            None if response.status is None else "the node is starting, is draining or has lost quorum",
+        )
+        for response in database.health
+        if response.status != HTTPStatus.OK
+    )
+    unprobed = gap_findings(database.gaps, "health") or [
+        Finding(str(member), "a health check result", "not probed")
+        for member in planned_members(plan, database.pods)
+        if (member.region, member.pod) not in healthy
+    ]
     return conclude(
-        expected=f"all database pods are Ready, {describe_replicas(plan)}",
+        expected=f"all database pods are Ready, {describe_replicas(plan)}, and their health endpoints return 200",
         examined=len(regions),
         what="regions",
-        measured=f"Ready pods: {describe_replicas(plan)}",
-        violations=filter(None, (_readiness_finding(plan, workloads, region) for region in regions)),
-        gaps=gap_findings(workloads.gaps, "stateful_sets", "pods"),
+        measured=f"Ready pods: {describe_replicas(plan)}; "
+        + format_groups(((response.path, response.status) for response in database.health), "HTTP"),
+        violations=violations,
+        gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + unprobed,
         warnings=[
+            f"{each.region}/{each.pod}{each.path}: {each.describe()}"
+            for each in database.health
+            if each.first and each.status == HTTPStatus.OK
+        ]
+        + [
             f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
             "restarts nodes that are merely overloaded, as after a failover: remove it, or make it lenient"
             for each in workloads.stateful_sets
@@ -61,7 +84,9 @@ def test_stateful_sets_have_all_pods_ready(plan: Plan, workloads: Workloads) -> 
     )
 
 
-def _readiness_finding(plan: Plan, workloads: Workloads, region: str) -> Finding | None:
+def _readiness_finding(
+    plan: Plan, workloads: Workloads, region: str, healthy: Mapping[tuple[str, str], bool]
+) -> Finding | None:
     database, planned = database_of(plan), database_of(plan).replicas_in(region)
     pods, stateful_sets = _by_region(workloads.pods)[region], _by_region(workloads.stateful_sets)[region]
     if stateful_sets:
@@ -72,10 +97,14 @@ def _readiness_finding(plan: Plan, workloads: Workloads, region: str) -> Finding
         ready, total = sum(pod.ready for pod in pods), len(pods)
     if ready == total == planned:
         return None
-    waiting = format_list(f"{pod.name} is {pod.phase}" for pod in pods if not pod.ready)
+    unready = [pod for pod in pods if not pod.ready]
+    waiting = format_list(f"{pod.name} is {pod.phase}" for pod in unready)
     observed = f"{ready} of {total} Ready" if pods or stateful_sets else "not found"
-    cause = "the StatefulSet was scaled" if stateful_sets and total != planned else None
-    return Finding(subject, f"{planned} of {planned} pods Ready", "; ".join(filter(None, (observed, waiting))), cause)
+    cause, layer = "the StatefulSet was scaled" if stateful_sets and total != planned else None, None
+    if total == planned and unready and all(healthy.get((region, pod.name)) for pod in unready):
+        cause, layer = "the health endpoints respond to other pods: a host firewall blocks the kubelet", Layer.POLICY
+    observed = "; ".join(filter(None, (observed, waiting)))
+    return Finding(subject, f"{planned} of {planned} pods Ready", observed, cause, layer)
 
 
 @requirement("DB-FORM-015")
@@ -106,97 +135,6 @@ def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict
         gaps=gap_findings(workloads.gaps, "pods")
         or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
     )
-
-
-@requirement("DB-FORM-016")
-def test_volumes_are_bound_at_their_planned_size(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-016: verify the default StorageClass and every database pod's volume claims."""
-    planned = database_of(plan).storage
-    gaps = gap_findings(workloads.gaps, "claims", "storage_classes", "stateful_sets")
-    unobserved = {(gap.region, part) for gap in workloads.gaps for part in gap.parts or ("claims", "storage_classes")}
-    violations: list[Finding] = []
-    warnings: list[str] = []
-    for region in plan.regions:
-        defaults = [sc.name for sc in workloads.storage_classes if sc.region == region.name and sc.default]
-        if (
-            not defaults
-            and (region.name, "storage_classes") not in unobserved
-            and _needs_default_class(region.name, workloads)
-        ):
-            names = [sc.name for sc in workloads.storage_classes if sc.region == region.name]
-            observed = f"no default among StorageClasses {format_list(names)}" if names else "there is no StorageClass"
-            violations.append(Finding(ClusterRef(region.name), "a default StorageClass", observed))
-        if len(defaults) > 1:
-            warnings.append(
-                f"cluster {region.name} has {len(defaults)} default StorageClasses: {format_list(defaults)}"
-            )
-    gaps += (
-        Finding(PodRef(pod.region, pod.name), "a volume for its store", "the --store path matches no volume mount")
-        for pod in workloads.pods
-        if pod.mounts and None in locate_stores(pod.command, pod.mounts)
-    )
-    for member in expected_members(plan, workloads):
-        pod_claims, stores = _claims_of(member, workloads)
-        if not stores and (member.region, "claims") not in unobserved:
-            violations.append(
-                Finding(str(member), "a volume for its store", "no PersistentVolumeClaim", "the store is ephemeral")
-            )
-        violations += _claim_findings(stores, planned)
-        violations += _claim_findings((claim for claim in pod_claims if claim not in stores), None)
-    return conclude(
-        expected="a bound volume" + (f" of {_gib(planned)}" if planned else "") + " for every database pod",
-        examined=len(workloads.claims),
-        reference_gaps=gap_findings(workloads.gaps, "pods"),
-        what="PersistentVolumeClaims",
-        measured=format_counts(
-            f"{each.phase} {_gib(each.size or 0)} {each.storage_class}" for each in workloads.claims
-        ),
-        violations=violations,
-        gaps=gaps,
-        warnings=warnings,
-    )
-
-
-def _needs_default_class(region: str, workloads: Workloads) -> bool:
-    stateful_sets, claims = _by_region(workloads.stateful_sets)[region], _by_region(workloads.claims)[region]
-    return any(each.storage and not each.explicit_class for each in stateful_sets) or any(
-        claim.phase != BOUND and not claim.storage_class for claim in claims
-    )
-
-
-def _claims_of(member: PlannedMember, workloads: Workloads) -> tuple[list[VolumeClaim], list[VolumeClaim]]:
-    """Return a pod's claims, and those that hold a store. A StatefulSet's claims, VOLUME-POD, outlive their pod."""
-    claims, suffix = _by_region(workloads.claims)[member.region], f"-{member.pod}"
-    pod = next((pod for pod in workloads.pods if (pod.region, pod.name) == (member.region, member.pod)), None)
-    stateful_sets = _by_region(workloads.stateful_sets)[member.region]
-    if pod and (pod.claims or not stateful_sets):
-        volumes, stores = {claim: volume for volume, claim in pod.claims}, store_volumes(pod)
-    else:
-        volumes = {claim.name: claim.name.removesuffix(suffix) for claim in claims if claim.name.endswith(suffix)}
-        stores = {volume for each in stateful_sets for volume in store_volumes(each)}
-    own = [claim for claim in claims if claim.name in volumes]
-    if pod and pod.mounts and not set(locate_stores(pod.command, pod.mounts)) <= {None, *volumes.values()}:
-        return own, []  # a claim for logs or for another store does not make this store persistent
-    return own, [claim for claim in own if not stores or volumes[claim.name] in stores]
-
-
-def store_volumes(source: StatefulSet | DatabasePod) -> set[str]:
-    """Return the names of the volumes that hold the node's stores (--store); empty unless all are known."""
-    volumes = set(locate_stores(source.command, source.mounts))
-    return set(filter(None, volumes)) if all(volumes) else set()
-
-
-def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[Finding]:
-    findings = []
-    for claim in claims:
-        subject = ObjectRef(claim.region, f"volume claim {claim.name}")
-        if claim.phase != BOUND:
-            cause = "there is no default StorageClass" if not claim.storage_class else "no volume was provisioned"
-            findings.append(Finding(subject, "to be Bound", claim.phase, cause))
-        elif planned and (claim.requested != planned or (claim.size is not None and claim.size < planned)):
-            size = _gib(claim.size if claim.requested == planned else claim.requested)
-            findings.append(Finding(subject, _gib(planned), size))
-    return findings
 
 
 @requirement("DB-FORM-017")

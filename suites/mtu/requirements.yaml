@@ -1,7 +1,7 @@
 # The fields are described in docs/internals/catalogue.md.
 area: NET-MTU
 name: MTU and encapsulation
-depends_on: [NET-UNDR-006, NET-POD-001]
+depends_on: [NET-UNDR-006, NET-POD-002]
 
 requirements:
   NET-MTU-001:
@@ -94,56 +94,39 @@ requirements:
     explains: [slow-pod-traffic]
 
   NET-MTU-004:
-    title: Captured probes between clusters are encapsulated as planned, with node addresses in the outer header.
+    title: Captured pod traffic is encapsulated as planned, with node addresses in the outer header.
     severity: critical
     confirm: fib
     cni: [calico, cilium]
     needs: [node-probes, packet-capture]
     method:
       observation: >-
-        Sends marked UDP probes between pods of different regions, and captures them and their replies on the underlay
-        interfaces of both nodes. Large meshes are sampled. Not applicable with `cni.encryption`.
+        Sends marked UDP probes between pods of different regions. On the underlay interfaces of both nodes, captures
+        them, their replies and all packets with an outer address in a `regions[].pod_cidr`. Also reads the mode of
+        every enabled IP pool. Large meshes are sampled. Not applicable with `cni.encryption`.
       met: >-
         Every marked packet has the IP protocol of `cni.encapsulation`, the UDP port and VNI of the receiver's tunnel
-        device, and both nodes' InternalIPs in its outer header. An outer DF bit on VXLAN or Geneve produces a remark.
-      violated: A marked packet is not encapsulated, or one of these fields differs.
+        device, and both nodes' InternalIPs in its outer header. No packet has a pod address there, except within one
+        region with `cni.cross_subnet`. An outer DF bit on VXLAN or Geneve produces a remark.
+      violated: >-
+        A packet is not encapsulated, one of these fields differs, or a pool uses `CrossSubnet` although
+        `cni.cross_subnet` is not set.
       inconclusive: >-
         A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
-        between two regions. Also if nodes or tunnel devices could not be read.
+        between two regions. Also if nodes, pools or tunnel devices could not be read.
     remedy: >-
-      Check `cni.encapsulation` in the environment file. If the file is correct, remove routes that bypass the tunnel
-      and any NAT between nodes, and configure the same tunnel port and VNI in all clusters.
+      Check `cni.encapsulation` and `cni.cross_subnet` in the environment file. If the file is correct, set the pools'
+      mode to `Always`, remove routes that bypass the tunnel and any NAT between nodes, configure the same tunnel port
+      and VNI in all clusters, and enable SNAT for traffic that leaves the mesh.
     layer: encapsulation
     per_path: true
     symptom_of: [wrong-path, MESH-CP-014]
     causes: [pod-traffic-loss]
-
-  NET-MTU-005:
-    title: Where encapsulation is planned, no captured packet has a pod address in its outer header.
-    severity: critical
-    confirm: fib
-    cni: [calico, cilium]
-    needs: [node-probes, packet-capture]
-    method:
-      observation: >-
-        Captures packets with an outer address in any `regions[].pod_cidr` on the nodes' underlay interfaces while
-        marked probes run. Also reads the mode of every enabled IP pool. Not applicable with `cni.encryption`.
-      met: No such packet is captured. With `cni.cross_subnet`, packets within one region are exempt.
-      violated: Such a packet is captured, or a pool uses `CrossSubnet` although `cni.cross_subnet` is not set.
-      inconclusive: >-
-        A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
-        between two regions. Also if the pools could not be read.
-    remedy: >-
-      Check `cni.encapsulation` and `cni.cross_subnet` in the environment file. If the file is correct, set the pools'
-      mode to `Always`, remove routes that bypass the tunnel, and enable SNAT for traffic that leaves the mesh.
-    layer: encapsulation
-    symptom_of: [wrong-path]
-    causes: [pod-traffic-loss]
-    # Gateways route unencapsulated packets, which changes the next hop and the hop count.
-    explains: [NET-ROUTE-009, NET-POD-007]
+    # Gateways route unencapsulated packets, which changes the hop count.
+    explains: [NET-POD-007]
 
   NET-MTU-006:
-    title: All clusters use the planned encapsulation, in the same mode.
+    title: All clusters use the planned encapsulation, in the same mode, and not IP-in-IP on Azure.
     severity: critical
     confirm: interfaces
     method:
@@ -151,28 +134,13 @@ requirements:
         Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
         CIDR. If no datapath can be read, only the pools are judged.
       met: All nodes and pools use `cni.encapsulation`, and all pools have the same mode.
-      violated: A node or pool uses another encapsulation, or a pool's mode differs from the majority.
+      violated: >-
+        A node or pool uses another encapsulation, a pool's mode differs from the majority, or IP-in-IP is planned and
+        `underlay.cloud` is `azure`, which drops it.
       inconclusive: A cluster's pools or some of the datapaths could not be read, or a cluster has neither.
     remedy: >-
       Check `cni.encapsulation` in the environment file. If the file is correct, configure the same `ipipMode` and
-      `vxlanMode` (Calico), or `routing-mode` and `tunnel-protocol` (Cilium), in all clusters.
-    layer: encapsulation
-    causes: [pod-traffic-loss]
-
-  NET-MTU-007:
-    title: IP-in-IP is not used on Azure, which drops it.
-    severity: critical
-    confirm: interfaces
-    method:
-      observation: >-
-        Reads `cni.encapsulation` and the encapsulation of every node and IP pool, including disabled pools. Applies
-        only if `underlay.cloud` is `azure`.
-      met: None of them is IP-in-IP.
-      violated: The plan, a node or a pool uses IP-in-IP.
-      inconclusive: A cluster's datapaths or pools could not be read.
-    remedy: >-
-      Check `underlay.cloud` and `cni.encapsulation` in the environment file. If the file is correct, migrate all IP
-      pools to VXLAN.
+      `vxlanMode` (Calico), or `routing-mode` and `tunnel-protocol` (Cilium), in all clusters. On Azure, use VXLAN.
     layer: encapsulation
     causes: [pod-traffic-loss]
 
@@ -229,26 +197,6 @@ requirements:
     layer: mtu
     symptom_of: [pod-traffic-loss]
     depends_on: [DB-FORM-001]
-
-  NET-MTU-011:
-    title: No node has a Flannel device, pod, annotation or k3s setting.
-    severity: normal
-    confirm: interfaces
-    cni: [cilium]
-    method:
-      observation: >-
-        Reads the network devices, pods and annotations of every node, including the k3s server arguments in
-        `k3s.io/node-args`.
-      met: >-
-        No node has a Flannel or `cni0` device, a `kube-flannel-*` pod or a Flannel annotation. Every k3s server runs
-        with `--flannel-backend=none` and `--disable-network-policy`.
-      violated: A node has one of these objects, or a k3s server lacks one of the flags.
-      inconclusive: Nodes or pods could not be listed, or a node's devices could not be read.
-    remedy: >-
-      Check `cni.kind` in the environment file. If the file is correct, start k3s with `--flannel-backend=none` and
-      `--disable-network-policy`, then delete Flannel's DaemonSet, devices and node annotations.
-    layer: encapsulation
-    causes: [pod-traffic-loss]
 
   NET-MTU-012:
     title: Probes between pods of different clusters leave their nodes encrypted as planned.

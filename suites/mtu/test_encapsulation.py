@@ -44,9 +44,9 @@ PCAP_HEADER_BYTES = 24
 
 @requirement("NET-MTU-004", needs=["node-probes", "packet-capture"])
 def test_packets_between_clusters_are_encapsulated(
-    plan: Plan, inventory: Inventory, encapsulation: EncapsulationFacts, evidence: Evidence
+    plan: Plan, inventory: Inventory, addressing: Addressing, encapsulation: EncapsulationFacts, evidence: Evidence
 ) -> Verdict:
-    verdict = check_encapsulated(plan, inventory, encapsulation)
+    verdict = check_encapsulated(plan, inventory, addressing, encapsulation)
     if verdict.outcome is not Outcome.NOT_APPLICABLE:
         for name, content in pcap_files(encapsulation.captures).items():
             evidence.data(name, content)
@@ -62,7 +62,7 @@ def test_external_tunnel_packets_reach_no_pod(
     return check_external_tunnel_packets(plan, encapsulation, underlay, networks.instances)
 
 
-def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Verdict:
+def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing, facts: EncapsulationFacts) -> Verdict:
     """Verify that cross-cluster packets use the planned encapsulation and outer node addresses (NET-MTU-004)."""
     encapsulation = plan.encapsulation
     if encapsulation is Encapsulation.NONE:
@@ -75,10 +75,16 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
         devices[device.region, device.node].append(device)
     deviations: defaultdict[tuple[str, bool], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
     df_set: set[tuple[NodeKey, NodeKey]] = set()
+    leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
     examined = 0
     for capture in facts.captures:
+        region = plan.region(capture.region)
+        exempt = region.pod_cidrs + region.node_cidrs if plan.cni_settings.cross_subnet else ()
         for packet in capture.packets:
             if not packet.marked:
+                outer = packet.outer_source, packet.outer_destination
+                if any(covers(plan.pod_cidrs, ip) for ip in outer) and not all(covers(exempt, ip) for ip in outer):
+                    leaked[capture.region, capture.host][f"{outer[0]} -> {outer[1]} ({_protocol(packet)})"] = None
                 continue
             examined += 1
             source, target = _direction(capture, packet)
@@ -86,6 +92,26 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
                 df_set.add((source, target))
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
                 deviations[deviation, packet.inner_destination is None].add((source, target))
+    # Judged from configuration, so that the verdict does not depend on the traffic during the capture.
+    undeclared = [
+        Finding(
+            ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"),
+            "mode Always",
+            "mode CrossSubnet: packets between nodes of one subnet are not encapsulated",
+            "if this is the design, the environment file lacks `cni.cross_subnet: true`",
+        )
+        for pool in addressing.pools
+        if pool.encapsulation_mode == "cross-subnet" and not pool.disabled and not plan.cni_settings.cross_subnet
+    ]
+    leaks = [
+        Finding(
+            qualify_name(host),
+            "node addresses in the outer header",
+            f"not encapsulated: {format_list(packets)}",
+            "a route bypasses the tunnel, or a node forwards pod traffic without SNAT",
+        )
+        for host, packets in leaked.items()
+    ]
     pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
     return conclude(
         expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
@@ -105,9 +131,12 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
                 "a route on the sending node bypasses the tunnel" if plain else None,
             )
             for (deviation, plain), pairs in deviations.items()
-        ],
+        ]
+        + undeclared
+        + leaks,
         gaps=[
             *gap_findings(inventory.gaps),
+            *gap_findings(addressing.gaps, "pools"),
             *gap_findings(facts.gaps, "captures", "tunnels"),
             *_failed_controls(facts),
             *_uncaptured_directions(plan, facts),
@@ -119,67 +148,6 @@ def check_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
         ]
         if df_set
         else (),
-    )
-
-
-@requirement("NET-MTU-005", needs=["node-probes", "packet-capture"])
-def test_no_pod_address_in_outer_headers(
-    plan: Plan, addressing: Addressing, encapsulation: EncapsulationFacts
-) -> Verdict:
-    """Verify that no captured packet has a pod address in its outer header (NET-MTU-005)."""
-    scope = "between subnets" if plan.cni_settings.cross_subnet else "on the underlay"
-    expected = f"no packet {scope} has a pod address in its outer header"
-    if plan.encrypted:
-        return not_applicable(expected, ENCRYPTED)
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NO_ENCAPSULATION)
-    pod_cidrs = plan.pod_cidrs
-    leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
-    for capture in encapsulation.captures:
-        region = plan.region(capture.region)
-        for packet in capture.packets:
-            outer = packet.outer_source, packet.outer_destination
-            if plan.cni_settings.cross_subnet and all(
-                covers(region.pod_cidrs + region.node_cidrs, address) for address in outer
-            ):
-                continue
-            if any(address in cidr for address in outer for cidr in pod_cidrs):
-                protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
-                leaked[capture.region, capture.host][f"{outer[0]} -> {outer[1]} ({protocol})"] = None
-    # Judged from configuration, so that the verdict does not depend on the traffic during the capture.
-    undeclared = [
-        Finding(
-            ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"),
-            "mode Always",
-            "mode CrossSubnet: packets between nodes of one subnet are not encapsulated",
-            "if this is the design, the environment file lacks `cni.cross_subnet: true`",
-        )
-        for pool in addressing.pools
-        if pool.encapsulation_mode == "cross-subnet" and not pool.disabled and not plan.cni_settings.cross_subnet
-    ]
-    return conclude(
-        expected=expected,
-        examined=sum(len(capture.packets) for capture in encapsulation.captures),
-        what="captured packets",
-        measured=format_values(
-            (p.outer_source for each in encapsulation.captures for p in each.packets), "outer sources"
-        ),
-        violations=undeclared
-        + [
-            Finding(
-                qualify_name(host),
-                "node addresses in the outer header",
-                f"not encapsulated: {format_list(packets)}",
-                "a route bypasses the tunnel, or a node forwards pod traffic without SNAT",
-            )
-            for host, packets in leaked.items()
-        ],
-        gaps=[
-            *gap_findings(encapsulation.gaps, "captures"),
-            *gap_findings(addressing.gaps, "pools"),
-            *_failed_controls(encapsulation),
-            *_uncaptured_directions(plan, encapsulation),
-        ],
     )
 
 
@@ -268,11 +236,10 @@ def _deviations(
 ) -> Iterator[str]:
     """Describe header mismatches, given the addresses of both nodes and the receiver's tunnel devices."""
     if packet.inner_destination is None:
-        protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
-        yield f"not encapsulated ({protocol})"
+        yield f"not encapsulated ({_protocol(packet)})"
         return
     if packet.protocol != PROTOCOLS[encapsulation]:
-        yield f"encapsulated with {PROTOCOL_NAMES.get(packet.protocol, f'protocol {packet.protocol}')}"
+        yield f"encapsulated with {_protocol(packet)}"
         return
     if devices and packet.port not in {device.port for device in devices}:
         yield f"UDP port {packet.port}, but the receiver's tunnel uses {devices[0].port}"
@@ -322,3 +289,7 @@ def _node(endpoint: ProbeEndpoint) -> NodeKey:
 def _outer_header(packet: CapturedPacket) -> str:
     fields = {"IP protocol": packet.protocol, "port": packet.port}
     return " ".join(f"{name} {value}" for name, value in fields.items() if value is not None)
+
+
+def _protocol(packet: CapturedPacket) -> str:
+    return PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")

@@ -2,35 +2,31 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
 from meshproof import ObjectRef, PathRef, RegionRef, requirement
-from meshproof.analysis.cni_state import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
-from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
     BulkTransfer,
     Components,
-    Forwarding,
     Inventory,
     Mtu,
     OversizeFailure,
     PathMtu,
     ProbeEndpoint,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import describe_nodes, gap_findings
 from meshproof.model.formatting import format_list, format_megabytes, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.layer import Layer
-from meshproof.model.measurements import format_counts, format_values
+from meshproof.model.measurements import format_counts
 from meshproof.model.plan import Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Verdict, conclude
 from meshproof.suites.mtu.database_pods import database_pod_findings
 
 TCP_HEADERS = 40
@@ -45,8 +41,6 @@ CLOUD_LIMIT_CAUSE = {
 }
 CLOUD_WITHOUT_IPIP = "azure"
 
-FLANNEL_DEVICE = re.compile(r"flannel([.-]|$)|cni0$")
-FLANNEL_POD = "kube-flannel-"
 
 RegionPair: TypeAlias = tuple[str, str]
 
@@ -227,12 +221,15 @@ def test_encapsulation_is_consistent(
     seen = {datapath.region for datapath in nodes} | {pool.region for pool in pools}
     # Without node probes, the verdict is based on the pools alone.
     fact_gaps = [*addressing.gaps, *(gap for gap in components.gaps if nodes or gap.region not in seen)]
+    dropped = plan.underlay.cloud == CLOUD_WITHOUT_IPIP and plan.encapsulation is Encapsulation.IPIP
+    unsupported = Finding("the plan", "another encapsulation", encapsulation, "Azure drops IP protocol 4: use VXLAN")
     return conclude(
         expected=f"all clusters encapsulate as planned ({encapsulation}), in the same mode",
         examined=len(nodes) + len(pools),
         what="nodes and IP pools",
         measured=format_counts([*kinds.elements(), *(f"pool mode {pool.encapsulation_mode}" for pool in pools)]),
         violations=[
+            *([unsupported] if dropped else ()),
             *(
                 Finding(
                     describe_nodes(affected, inventory),
@@ -256,45 +253,6 @@ def test_encapsulation_is_consistent(
             ),
         ],
         gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
-    )
-
-
-@requirement("NET-MTU-007")
-def test_no_ipip_on_azure(plan: Plan, inventory: Inventory, addressing: Addressing, components: Components) -> Verdict:
-    """Verify that neither the plan, an IP pool nor a node uses IP-in-IP on Azure (NET-MTU-007)."""
-    expected = "IP-in-IP is not used, because Azure drops it"
-    if plan.underlay.cloud != CLOUD_WITHOUT_IPIP:
-        return not_applicable(expected, "underlay.cloud is not azure")
-    ipip = Encapsulation.IPIP.value
-    planned = {region.name for region in plan.regions}
-    nodes = [datapath for datapath in components.datapaths if datapath.region in planned]
-    pools = [pool for pool in addressing.pools if pool.region in planned]
-    cause = "Azure drops packets of IP protocol 4: use VXLAN"
-    ipip_nodes = [(datapath.region, datapath.node) for datapath in nodes if datapath.encapsulation == ipip]
-    seen = {datapath.region for datapath in nodes}
-    return conclude(
-        expected=expected,
-        examined=len(nodes) + len(pools),
-        what="nodes and IP pools",
-        measured=format_counts([*(node.encapsulation for node in nodes), *(pool.encapsulation for pool in pools)]),
-        violations=[
-            *([Finding("the plan", "another encapsulation", ipip, cause)] if plan.encapsulation.value == ipip else []),
-            *(
-                [Finding(describe_nodes(ipip_nodes, inventory), "another encapsulation", ipip, cause)]
-                if ipip_nodes
-                else []
-            ),
-            *(
-                Finding(ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"), "another encapsulation", ipip, cause)
-                for pool in pools
-                if ipip in pool.encapsulation
-            ),
-        ],
-        gaps=[
-            *gap_findings(components.gaps),
-            *gap_findings(addressing.gaps),
-            *missing_region_gaps(plan, seen, "the encapsulation of its nodes"),
-        ],
     )
 
 
@@ -334,53 +292,6 @@ def test_pod_mtu_is_consistent(plan: Plan, inventory: Inventory, mtu: Mtu) -> Ve
                 _path_gap(path, "the MTU of the pod")
                 for path in pod_paths
                 if (path.source.region, path.source.node) not in by_node
-            ),
-        ],
-    )
-
-
-@requirement("NET-MTU-011")
-def test_flannel_is_removed(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
-    """Verify that no node has a Flannel device, pod, annotation or k3s setting (NET-MTU-011)."""
-    nodes = planned_nodes(plan, inventory)
-    observed = {(link.region, link.node) for link in forwarding.links}
-    remnants: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
-    for link in forwarding.links:
-        if FLANNEL_DEVICE.match(link.name):
-            remnants[f"device {link.name}"].append((link.region, link.node))
-    for pod in inventory.pods:
-        if pod.name.startswith(FLANNEL_POD) and pod.node:
-            remnants["Flannel pod"].append((pod.region, pod.node))
-    for node in nodes:
-        key = (node.region, node.name)
-        annotations = dict(node.annotations)
-        if any(name.startswith(FLANNEL_ANNOTATION) for name in annotations):
-            remnants["Flannel annotations"].append(key)
-        arguments = annotations.get(K3S_ARGUMENTS, "")
-        if '"server"' in arguments:
-            for pattern, problem, flag in K3S_REQUIRED:
-                if not pattern.search(arguments):
-                    remnants[f"k3s was started without {flag}: {problem}"].append(key)
-    return conclude(
-        expected="no node has a Flannel device, pod, annotation or k3s setting",
-        examined=sum((node.region, node.name) in observed for node in nodes),
-        what="nodes",
-        measured=format_values((link.name for link in forwarding.links if link.kind == "vxlan"), "VXLAN devices:"),
-        violations=[
-            Finding(
-                describe_nodes(affected, inventory),
-                "Flannel to be disabled and removed",
-                remnant,
-                "Flannel is or was installed; its VXLAN port, UDP 8472, conflicts with Cilium's",
-            )
-            for remnant, affected in sorted(remnants.items())
-        ],
-        gaps=[
-            *gap_findings(inventory.gaps),
-            *(
-                node_gap(node, "its network devices", forwarding.gaps)
-                for node in nodes
-                if (node.region, node.name) not in observed
             ),
         ],
     )

@@ -1,7 +1,7 @@
 # The fields are described in docs/internals/catalogue.md.
 area: NET-POL
 name: Policy and ports
-depends_on: [NET-UNDR-006, NET-POD-001]
+depends_on: [NET-UNDR-006, NET-POD-002]
 
 requirements:
   NET-POL-001:
@@ -84,50 +84,27 @@ requirements:
     explains: [declared-flows-denied, undeclared-flows-allowed]
 
   NET-POL-005:
-    title: Database pods reach each other between regions on the declared SQL and RPC ports.
+    title: Database pods reach each other, in and between regions, and their dependencies on the declared ports.
     severity: blocker
     confirm: policies
     needs: [policy]
     method:
       observation: >-
-        Opens TCP connections from every database pod to those of other regions, on each port that `policy.allow`
-        declares between database pods except the HTTP port. Without `probes.workload_access`, test pods send the
-        probes.
-      met: Every ordered region pair connects on every such port, and no probe is blocked.
+        Opens TCP connections from every database pod to those of all regions, and to existing pods of the other roles
+        that `policy.allow` lets the database reach. Without `probes.workload_access`, test pods send the probes.
+      met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
     remedy: >-
-      Allow the ports in every cluster, for ingress and egress, between the database pods of all regions. The policy
-      engine must be able to identify remote pods (NET-POL-016).
+      Allow the reported ports in every cluster, for ingress and egress, between the database pods of all regions,
+      including the local one, and to the database's dependencies. The policy engine must be able to identify remote
+      pods (NET-POL-016).
     layer: policy
     symptom_of: [cross-region-flows-denied]
     causes: [database-outage]
-
-  NET-POL-006:
-    title: Database pods reach each other between regions on the declared HTTP port.
-    severity: critical
-    confirm: policies
-    needs: [policy]
-    method:
-      observation: >-
-        Opens TCP connections from every database pod to those of other regions on the HTTP port,
-        if `policy.allow` declares it. Without `probes.workload_access`, test pods send the probes.
-      met: Every ordered region pair connects, and no probe is blocked.
-      violated: >-
-        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
-      inconclusive: >-
-        A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
-        be read, or policy treats the test pods differently from the database pods.
-    remedy: >-
-      Allow the HTTP port in every cluster, for ingress and egress, between the database pods of all regions. The policy
-      engine must be able to identify remote pods (NET-POL-016).
-    layer: policy
-    symptom_of: [cross-region-flows-denied]
-    # The HTTP port carries no SQL.
-    causes: [DB-FORM-019, NET-POL-010]
 
   NET-POL-007:
     title: Between database pods, ingress and egress policy each allow only the declared ports.
@@ -153,28 +130,6 @@ requirements:
     affects_service: false
     symptom_of: [undeclared-flows-allowed]
 
-  NET-POL-008:
-    title: Database pods of one region reach each other on the declared ports.
-    severity: blocker
-    confirm: policies
-    needs: [policy]
-    method:
-      observation: >-
-        Opens TCP connections from every database pod to those of the same region, and to existing pods of the other
-        roles that `policy.allow` lets the database reach. Without `probes.workload_access`, test pods send the probes.
-      met: Database pods connect on every declared port in every region, and no probe is blocked.
-      violated: >-
-        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
-      inconclusive: >-
-        A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
-        be read, or policy treats the test pods differently from the database pods.
-    remedy: >-
-      Allow the database pods of the local region and the database's dependencies. A rule that selects only the other
-      regions excludes them.
-    layer: policy
-    symptom_of: [declared-flows-denied]
-    causes: [database-outage]
-
   NET-POL-009:
     title: Database pods reach their cluster DNS over UDP and TCP.
     severity: blocker
@@ -196,24 +151,6 @@ requirements:
     layer: policy
     symptom_of: [declared-flows-denied]
     causes: [dns-failure, NET-POD-008]
-
-  NET-POL-010:
-    title: Readiness probes pass under the policy.
-    severity: critical
-    confirm: database-pods
-    needs: [policy, database]
-    method:
-      observation: >-
-        Reads the Ready condition of the database pods and requests their HTTP health endpoints from another pod. A
-        denied probe to a database pod is the evidence that a region enforces policy.
-      met: Every pod is Ready, every health request returns 200, and every region enforces policy.
-      violated: A pod is not Ready, or a health request fails.
-      inconclusive: Pods or their health could not be read, or a region has no database pod or no confirmed denial.
-    remedy: >-
-      If the health endpoints respond to other pods, find the host firewall rule or host policy that blocks the kubelet.
-      Otherwise, check that the pod reaches the other database pods and DNS.
-    layer: service
-    symptom_of: [database-outage]
 
   NET-POL-011:
     title: Ingress to database pods is limited to the declared roles and ports, and to the pod's own node.
@@ -373,7 +310,7 @@ requirements:
     symptom_of: [pod-traffic-loss]
 
   NET-POL-019:
-    title: Cilium selectors for the database pods of other clusters include those clusters.
+    title: Peer selectors in the database's Cilium policies name known namespaces and, for remote pods, clusters.
     severity: normal
     confirm: policies
     needs: [policy]
@@ -383,49 +320,20 @@ requirements:
         Reads the `fromEndpoints` and `toEndpoints` selectors of the Cilium policies that select database pods.
         Selectors for reserved identities are ignored.
       met: >-
-        Selectors that allow remote database pods test `io.cilium.k8s.policy.cluster`, and all named clusters are in the
-        mesh. Relying on `policy-default-local-cluster=false` instead produces a remark.
-      violated: Such a selector defaults to the local cluster, or any selector names an unknown cluster.
-      inconclusive: There are no policies, or they or the settings that decide could not be read.
-    remedy: Add `io.cilium.k8s.policy.cluster` with the intended clusters to the selector's `matchExpressions`.
+        Selectors that allow remote database pods test `io.cilium.k8s.policy.cluster`; relying on
+        `policy-default-local-cluster=false` instead produces a remark. Every selector of an allow rule is in a
+        namespaced policy, or tests `io.kubernetes.pod.namespace` or a namespace label. Each named cluster is in the
+        mesh, and each named namespace exists in some cluster or belongs to a role.
+      violated: >-
+        A selector for remote pods defaults to the local cluster, a clusterwide policy allows pods of every namespace,
+        or a selector names an unknown cluster or namespace.
+      inconclusive: There are no policies, or they, the namespaces or the settings that decide could not be read.
+    remedy: >-
+      Add `io.cilium.k8s.policy.cluster` with the intended clusters, and `k8s:io.kubernetes.pod.namespace` with the
+      peers' namespaces, to the selector's `matchExpressions`.
     layer: policy
     causes: [database-outage]
     explains: [cross-region-flows-denied, undeclared-ingress-allowed, NET-POL-004, NET-POL-009]
-
-  NET-POL-020:
-    title: Peer selectors in the database's Cilium policies are limited to known namespaces.
-    severity: normal
-    confirm: policies
-    needs: [policy]
-    cni: [cilium]
-    method:
-      observation: >-
-        Reads the `fromEndpoints` and `toEndpoints` selectors of the Cilium policies that select database pods.
-        Selectors for reserved identities are ignored.
-      met: >-
-        Every selector of an allow rule is in a namespaced policy, or tests `io.kubernetes.pod.namespace` or a namespace
-        label. Each named namespace exists in some cluster or belongs to a role.
-      violated: A clusterwide policy allows pods of every namespace, or a selector names an unknown namespace.
-      inconclusive: There are no policies, or policies or namespaces could not be read.
-    remedy: Add `k8s:io.kubernetes.pod.namespace` with the peers' namespaces to the selector.
-    layer: policy
-    causes: [database-outage]
-    explains: [cross-region-flows-denied, undeclared-ingress-allowed, NET-POL-004]
-
-  NET-POL-021:
-    title: Under the policy all database nodes are live and connected, and regions read each other's writes.
-    severity: critical
-    needs: [policy, database]
-    method:
-      observation: >-
-        Evaluates DB-FORM-001, DB-FORM-010 and DB-FORM-011. A denied probe to a database pod is the evidence that a
-        region enforces policy.
-      met: None of the three is violated or inconclusive, and every region enforces policy.
-      violated: One of the three is violated.
-      inconclusive: One of the three is inconclusive, or a region has no confirmed denial.
-    remedy: See NET-POL-005 and NET-POL-008, which name the direction, port and rule of any blocked database traffic.
-    layer: service
-    symptom_of: [database-outage]
 
   NET-POL-022:
     title: The API accepts each policy of a supported kind in a dry run, without dropping any field.

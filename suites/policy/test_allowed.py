@@ -1,15 +1,13 @@
-"""Verify that network policy allows the declared connections (NET-POL-005, 006, 008, 009, 012)."""
+"""Verify that network policy allows the declared connections (NET-POL-005, 009, 012)."""
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
 
 from meshproof import PathRef, RegionRef, requirement
-from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.judges.flows import (
     check_allowed,
     flows_by_intent,
-    format_tcp_ports,
     observed_flows,
     unused_test_pods,
 )
@@ -21,34 +19,14 @@ from meshproof.model.facts import (
     Policies,
 )
 from meshproof.model.plan import CLIENT, DATABASE, Plan
-from meshproof.model.verdict import Verdict, not_applicable, not_tested
+from meshproof.model.verdict import Verdict, not_applicable
 
 
 @requirement("NET-POL-005", needs=["policy"])
-def test_database_pods_reach_each_other_on_the_sql_port(
+def test_database_pods_reach_peers_and_dependencies(
     plan: Plan, policies: Policies, enforcement: Enforcement
 ) -> Verdict:
-    """Verify cross-region connections between database pods on the SQL and RPC ports (NET-POL-005)."""
-    console = database_of(plan).console_port
-    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b and port != console}
-    return _judge_between_database_pods(plan, policies, enforcement, declared)
-
-
-@requirement("NET-POL-006", needs=["policy"])
-def test_database_pods_reach_each_other_on_the_console_port(
-    plan: Plan, policies: Policies, enforcement: Enforcement
-) -> Verdict:
-    """Verify cross-region connections between database pods on the HTTP port (NET-POL-006)."""
-    console = database_of(plan).console_port
-    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b and port == console}
-    return _judge_between_database_pods(plan, policies, enforcement, declared)
-
-
-@requirement("NET-POL-008", needs=["policy"])
-def test_database_traffic_inside_a_region_is_allowed(
-    plan: Plan, policies: Policies, enforcement: Enforcement
-) -> Verdict:
-    """Verify that database pods reach their local peers and their declared dependencies (NET-POL-008)."""
+    """Verify that database pods reach each other and their declared dependencies (NET-POL-005)."""
     intent = intent_of(plan)
     # Without test pods, a region's only database pod has no peer.
     real = [
@@ -57,12 +35,12 @@ def test_database_traffic_inside_a_region_is_allowed(
         if (each.kind, each.role, each.family) == (PeerKind.MEMBER, DATABASE, 4)
     ]
     alone = {gap.region for gap in unused_test_pods(enforcement) if real.count(gap.region) == 1}
-    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a == b and a not in alone}
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b or a not in alone}
     others = {role.name for role in intent.roles} - {DATABASE}
     cases = {DATABASE: declared} | {role: _dependency_ports(plan, policies, role) for role in sorted(others)}
-    expected = "database pods reach each other within a region, and reach their declared dependencies"
-    if alone and not any(cases.values()):
-        return not_tested(expected, "needs two database pods in a region, or a dependency", opt_in=True)
+    expected = "database pods reach those of every region, and their dependencies, on the declared ports"
+    if not any(cases.values()):
+        return not_applicable(expected, "policy.allow declares no such connection")
     return check_allowed(
         plan,
         policies,
@@ -70,8 +48,7 @@ def test_database_traffic_inside_a_region_is_allowed(
         [
             flow
             for flow in _intended_direct_flows(plan, enforcement)
-            if role_of(flow.source) == DATABASE
-            and (role_of(flow.target) in others or (role_of(flow.target) == DATABASE and not flow.cross_region))
+            if role_of(flow.source) == DATABASE and role_of(flow.target) in cases
         ],
         expected=expected,
         key=lambda flow: (role_of(flow.target), (flow.source.region, flow.target.region, flow.trial.port)),
@@ -80,7 +57,7 @@ def test_database_traffic_inside_a_region_is_allowed(
             for role, ports in cases.items()
             for key, name in _describe_required(ports, DATABASE, role).items()
         },
-        what="connections from database pods to local peers and dependencies",
+        what="connections from database pods to peers and dependencies",
     )
 
 
@@ -130,28 +107,6 @@ def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement:
         key=lambda flow: (role_of(flow.source), (flow.source.region, flow.target.region, flow.trial.port)),
         required=required,
         what="connections from declared clients to database pods",
-    )
-
-
-def _judge_between_database_pods(
-    plan: Plan, policies: Policies, enforcement: Enforcement, declared: set[tuple[str, str, int]]
-) -> Verdict:
-    ports = {port for _, _, port in declared}
-    if not ports:
-        return not_applicable("database pods of all regions reach each other", "policy.allow lists no such port")
-    return check_allowed(
-        plan,
-        policies,
-        enforcement,
-        [
-            flow
-            for flow in _intended_direct_flows(plan, enforcement)
-            if flow.between(DATABASE, DATABASE) and flow.cross_region and flow.trial.port in ports
-        ],
-        expected=f"database pods of every region reach those of every other on {format_tcp_ports(ports)}",
-        key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
-        required=_describe_required(declared, DATABASE, DATABASE),
-        what=f"cross-region connections between database pods on {format_tcp_ports(ports)}",
     )
 
 

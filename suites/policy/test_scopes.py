@@ -1,4 +1,4 @@
-"""Verify the cluster and namespace scope of the peer selectors in Cilium policies (NET-POL-019, 020).
+"""Verify the cluster and namespace scope of the peer selectors in Cilium policies (NET-POL-019).
 
 A selector that names no cluster selects the local one from Cilium 1.19, and every cluster before. One that names no
 namespace selects that of its policy, or every namespace if the policy is clusterwide.
@@ -24,13 +24,11 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Cni, Plan, regions_by_mesh_name
+from meshproof.model.plan import Plan, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
-_NOT_CILIUM = "only Cilium selectors have a default scope that varies by version and policy kind"
 LOCAL_BY_DEFAULT = "policy-default-local-cluster"
-_NO_SELECTORS = "no Cilium policy selects peers of the database by label"
 _KINDS = ("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy")
 _SECTIONS = {
     section: side
@@ -67,18 +65,26 @@ class _PeerSelector:
 
 
 @requirement("NET-POL-019", needs=["policy"])
-def test_selectors_name_their_cluster(plan: Plan, policies: Policies) -> Verdict:
-    """Verify that peer selectors name existing clusters, and name them wherever they need to (NET-POL-019)."""
-    expected = f"selectors for the database pods of other clusters name those clusters ({CLUSTER})"
-    if plan.cni is not Cni.CILIUM_CLUSTERMESH:
-        return not_applicable(expected, _NOT_CILIUM)
+def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Policies) -> Verdict:
+    """Verify that peer selectors name existing clusters and namespaces, wherever they need to (NET-POL-019)."""
+    expected = f"peer selectors name their namespaces ({NAMESPACE}) and, for remote database pods, clusters ({CLUSTER})"
     known, world = sorted(regions_by_mesh_name(plan)), world_of(policies, plan)
     violations, warnings = [], []
     gaps = gap_findings(policies.gaps, "objects")
     peers = list(_peers(plan, policies))
     if policies.objects and not peers and not gaps:
-        return not_applicable(expected, _NO_SELECTORS)
+        return not_applicable(expected, "no Cilium policy selects peers of the database by label")
+    unread = gap_findings(policies.gaps, "namespaces")
+    namespaces = {each.name for each in policies.namespaces}.union(*(role.namespaces for role in intent_of(plan).roles))
     for peer in peers:
+        named, implied = peer.values(NAMESPACE), peer.policy.namespace or peer.has_prefix(NAMESPACE_LABELS)
+        if named is None and not implied and not peer.section.endswith("Deny"):
+            cause = "a pod in any namespace can set the selected labels"
+            observed = "no namespace label; selects every namespace"
+            violations.append(Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause))
+        elif named and policies.namespaces and not unread and (unknown := sorted(named - namespaces)):
+            guesses = format_list(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
+            violations.append(Finding(peer.subject, "namespaces that exist in some cluster", guesses))
         values, options = peer.values(CLUSTER), world.options_of(peer.policy.region)
         if values is None and _relies_on_default(plan, world, peer, peers):
             default = f"{options.settings.get('version', 'unknown version')}, {LOCAL_BY_DEFAULT}"
@@ -98,10 +104,8 @@ def test_selectors_name_their_cluster(plan: Plan, policies: Policies) -> Verdict
         what="peer selectors",
         measured=format_values((name for peer in peers for name in peer.values(CLUSTER) or ()), "clusters"),
         violations=violations,
-        gaps=gaps,
+        gaps=gaps + unread,
         warnings=warnings,
-        remedy=f"add {{key: {CLUSTER}, operator: In, values: [{', '.join(known)}]}} to matchExpressions, "
-        "keeping only the intended clusters",
     )
 
 
@@ -112,41 +116,6 @@ def _relies_on_default(plan: Plan, world: World, peer: _PeerSelector, peers: lis
     remote = (Identities(world).pod_labels(planned_pod(plan, each.name)) for each in plan.others(peer.policy.region))
     return not peer.section.endswith("Deny") and any(
         matches(peer.selector, labels) and not any(matches(each, labels) for each in explicit) for labels in remote
-    )
-
-
-@requirement("NET-POL-020", needs=["policy"])
-def test_selectors_name_their_namespace(plan: Plan, policies: Policies) -> Verdict:
-    """Verify that every peer selector is limited to namespaces, and that they exist (NET-POL-020)."""
-    expected = f"peer selectors in the database's policies are limited to namespaces ({NAMESPACE})"
-    if plan.cni is not Cni.CILIUM_CLUSTERMESH:
-        return not_applicable(expected, _NOT_CILIUM)
-    declared = (name for role in intent_of(plan).roles for name in role.namespaces)
-    namespaces = (
-        sorted({*(namespace.name for namespace in policies.namespaces), *declared}) if policies.namespaces else []
-    )
-    violations, gaps = [], gap_findings(policies.gaps, "objects")
-    peers = list(_peers(plan, policies))
-    if policies.objects and not peers and not gaps:
-        return not_applicable(expected, _NO_SELECTORS)
-    for peer in peers:
-        values = peer.values(NAMESPACE)
-        implied = peer.policy.namespace or peer.has_prefix(NAMESPACE_LABELS)
-        if values is None and not implied and not peer.section.endswith("Deny"):
-            cause = "a pod in any namespace can set the selected labels"
-            observed = "no namespace label; selects every namespace"
-            violations.append(Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause))
-        elif values and namespaces and (unknown := sorted(values.difference(namespaces))):
-            guesses = format_list(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
-            violations.append(Finding(peer.subject, "namespaces that exist in some cluster", guesses))
-    return conclude(
-        expected=expected,
-        examined=len(peers),
-        what="peer selectors",
-        measured=format_values((name for peer in peers for name in peer.values(NAMESPACE) or ()), "named namespaces:"),
-        violations=violations,
-        gaps=gaps,
-        reference_gaps=gap_findings(policies.gaps, "namespaces"),
     )
 
 

@@ -1,68 +1,32 @@
 # The fields are described in docs/internals/catalogue.md.
 area: NET-POD
 name: Pod-to-pod reachability
-depends_on: [NET-UNDR-006, NET-POD-001]
+depends_on: [NET-UNDR-006, NET-POD-002]
 
 requirements:
-  NET-POD-001:
-    title: Probe pods of different clusters reach each other over ICMP, in both directions.
-    severity: blocker
-    needs: [probe-traffic]
-    method:
-      observation: >-
-        Every probe pod sends up to three ICMP echo requests to every probe pod of the other clusters, with a timeout of
-        3 s. Above `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions
-        is probed.
-      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
-      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
-      inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
-    remedy: >-
-      If other protocols work, allow ICMP between the pod CIDRs in network policies and firewalls. Otherwise check the
-      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol. If firewalls allow only
-      the database between natively routed regions, set `underlay.probe_traffic` to false.
-    layer: policy
-    per_path: true
-    symptom_of: [pod-traffic-loss]
-    causes: [pod-traffic-loss]
-    explains: [cross-region-flows-denied, NET-POL-001, NET-POL-015, NET-POL-017]
-
   NET-POD-002:
-    title: Probe pods of different clusters reach each other over TCP, in both directions.
+    title: Probe pods on any two nodes of different clusters reach each other over ICMP, TCP and UDP.
     severity: blocker
     needs: [probe-traffic]
     method:
       observation: >-
-        Every probe pod opens a TCP connection to every probe pod of the other clusters, with a timeout of 3 s. Above
+        Every probe pod sends up to three ICMP echo requests and UDP datagrams, and opens a TCP connection, to every
+        probe pod of the other clusters, with a timeout of 3 s. Control plane nodes are included. Above
         `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions is probed.
-      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
-      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
-      inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
-    remedy: >-
-      If other protocols work, allow TCP between the pod CIDRs in network policies and firewalls. Otherwise check the
-      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol. If firewalls allow only
-      the database between natively routed regions, set `underlay.probe_traffic` to false.
-    layer: policy
-    per_path: true
-    symptom_of: [pod-traffic-loss]
-    causes: [pod-traffic-loss]
-    explains: [cross-region-flows-denied, NET-POL-001, NET-POL-015, NET-POL-017]
-
-  NET-POD-003:
-    title: Probe pods of different clusters reach each other over UDP, in both directions.
-    severity: blocker
-    needs: [probe-traffic]
-    method:
-      observation: >-
-        Every probe pod sends up to three UDP datagrams to every probe pod of the other clusters, with a timeout of 3 s.
-        Above `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions is
+      met: >-
+        Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6. A sampled matrix produces a
+        remark.
+      violated: >-
+        A probe is dropped, refused or prohibited although both agents reach their own listeners. If another protocol
+        works, the finding's object ends with those that fail, as in `(ICMP)`.
+      inconclusive: >-
+        Nodes could not be listed, a node has no probe pod, an agent or its positive control failed, or a pair was not
         probed.
-      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
-      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
-      inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
     remedy: >-
-      If other protocols work, allow UDP between the pod CIDRs in network policies and firewalls. Otherwise check the
-      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol. If firewalls allow only
-      the database between natively routed regions, set `underlay.probe_traffic` to false.
+      If other protocols work, allow the reported one between the pod CIDRs in network policies and firewalls. If the
+      nodes cannot reach each other either, check VPC peering, route tables and security groups. Otherwise check the CNI
+      agent, routes and tunnel device on the reported nodes. If firewalls allow only the database between natively
+      routed regions, set `underlay.probe_traffic` to false.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -76,7 +40,7 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002, NET-POD-003).
+        The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002).
       met: Every reported address is the IP of the source pod, in each declared IP family.
       violated: A listener reports a node IP or any other address.
       inconclusive: A probe pod is missing, an agent failed, or a probe yielded no source address.
@@ -90,26 +54,6 @@ requirements:
     causes: [database-outage]
     # After SNAT, the source matches no label selector.
     explains: [declared-flows-denied, undeclared-ingress-allowed]
-
-  NET-POD-005:
-    title: Probe pods on any two nodes of different clusters reach each other over at least one protocol.
-    severity: blocker
-    needs: [probe-traffic]
-    method:
-      observation: >-
-        Groups the cross-cluster ICMP, TCP and UDP probes by ordered node pair, control plane nodes included. Above
-        `probes.full_mesh_limit` node pairs, the probes are sampled.
-      met: At least one probe succeeds for every pair and declared IP family. A sampled matrix produces a remark.
-      violated: No probe of a pair succeeds, and at least one failed between healthy agents.
-      inconclusive: >-
-        Nodes could not be listed, a node has no probe pod, an agent failed, or a pair has no conclusive probe.
-    remedy: >-
-      If the nodes cannot reach each other either, check VPC peering, route tables and security groups. Otherwise check
-      the CNI agent, routes and tunnel device on the reported nodes.
-    layer: policy
-    per_path: true
-    symptom_of: [pod-traffic-loss]
-    causes: [pod-traffic-loss]
 
   NET-POD-006:
     title: Probe pods on different nodes of one cluster reach each other.
@@ -131,7 +75,7 @@ requirements:
     per_path: true
     symptom_of: [pod-traffic-loss]
     causes: [pod-traffic-loss]
-    explains: [NET-POL-008, NET-POL-009, NET-POL-012, NET-POL-015]
+    explains: [NET-POL-005, NET-POL-009, NET-POL-012, NET-POL-015]
 
   NET-POD-007:
     title: Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay.
@@ -195,7 +139,7 @@ requirements:
     layer: policy
     symptom_of: [underlay-outage]
     # Without SNAT, pod addresses appear on the underlay and upstream resolvers cannot reply.
-    explains: [NET-MTU-005, NET-DNS-012]
+    explains: [NET-MTU-004, NET-DNS-012]
 
   NET-POD-010:
     title: A new pod is reachable from every other cluster within the pod_ready budget.
@@ -272,22 +216,8 @@ requirements:
     symptom_of: [slow-pod-traffic]
     causes: [NET-MTU-003, NET-MTU-010]
 
-  NET-POD-014:
-    title: No expired or finished test pod of an earlier run is left behind.
-    severity: minor
-    confirm: pods
-    method:
-      observation: Lists the pods of every cluster. Terminating pods and the live pods of concurrent runs are ignored.
-      met: >-
-        No meshproof pod of another run has expired or finished, and no manual test pod (`network-test` with an optional
-        number, and no controller) exists.
-      violated: Such a pod exists.
-      inconclusive: A cluster's nodes, pods or Services could not be listed.
-    remedy: Delete the reported pods. The next run also removes expired meshproof pods.
-    layer: hygiene
-
   NET-POD-015:
-    title: No node, link or direction loses significantly more packets between pods than the loss budget.
+    title: No node, link, direction or ECMP path loses significantly more packets between pods than the loss budget.
     severity: critical
     needs: [probe-traffic]
     method:
@@ -295,44 +225,30 @@ requirements:
         Every node's probe pod opens 36 TCP connections to each of its peers, usually four nodes of each other region
         and two of its own, sends at least 3 packets on each, and sends 36 UDP echoes once. Retransmissions count as
         loss, unless the receiver reports a duplicate. A pair that lost anything gets a second, larger sample, which is
-        added to the first. For the whole run, an ICMP heartbeat also crosses between the regions every 0.1 s.
+        added to the first. The 72 flows of a node pair find one bad path in 16 with a probability of 99%: a flow that
+        fails retransmits on the same path. For the whole run, an ICMP heartbeat also crosses between the regions every
+        0.1 s.
       met: >-
         No place is significantly above `budgets.loss`, and no region pair is above it at all. The verdict gives the
         sample size and the 99% upper confidence bound for each ordered region pair.
       violated: >-
         An exact binomial test shows, at 99.9% confidence over all places, that a node, link or direction exceeds the
-        budget. Handshakes and echoes are round trips, and get twice the budget. Or both ends of a link lose four
-        heartbeats in a row, between answered ones.
-      inconclusive: A pair has no TCP connectivity, an agent failed, or a region pair is above the budget but not significantly.
+        budget. Handshakes and echoes are round trips, and get twice the budget. Or at least two flows of a node pair
+        fail for 3.6 s while others work, and fewer flows than that recover. Or both ends of a link lose four heartbeats
+        in a row, between answered ones.
+      inconclusive: >-
+        A pair has no TCP connectivity, an agent failed, a region pair is above the budget but not significantly, or
+        flows in a UDP tunnel were delayed on Linux before 5.18.
     remedy: >-
       Check the error and drop counters of the reported node or link (`ip -s link`, `tc -s qdisc`, `conntrack -S`), and
-      the cloud's packet and connection allowances.
+      the cloud's packet and connection allowances. If single flows fail, run `traceroute --sport=PORT` between the
+      nodes with many ports to find the hop, and take that member out of its ECMP group or link aggregation. A reported
+      port selects the same path only without a UDP tunnel.
     layer: encapsulation  # underlay if the nodes lose packets too
     per_path: true
     symptom_of: [pod-traffic-loss]
     causes: [pod-traffic-loss]
-    explains: [slow-pod-traffic, NET-POD-016, NET-POD-022]
-
-  NET-POD-016:
-    title: TCP between two pods works on every sampled path, so no ECMP member drops its flows.
-    severity: critical
-    needs: [probe-traffic]
-    method:
-      observation: >-
-        The connections of NET-POD-015 are 72 flows for each node pair, which finds one bad path in 16 with a
-        probability of 99%. A flow that fails retransmits on the same path, and its pair gets at least 108 more.
-      met: No node pair has flows that keep failing.
-      violated: At least two flows of a node pair fail for 3.6 s while others work, and fewer flows than that recover.
-      inconclusive: >-
-        A pair has no TCP connectivity, an agent failed, or flows in a UDP tunnel were delayed on Linux before 5.18.
-    remedy: >-
-      Run `traceroute --sport=PORT` between the nodes with many ports to find the hop, and take that member out of its
-      ECMP group or link aggregation. A reported port selects the same path only without a UDP tunnel.
-    layer: encapsulation  # underlay if flows between the nodes fail too
-    per_path: true
-    symptom_of: [pod-traffic-loss]
-    causes: [pod-traffic-loss]
-    explains: [slow-pod-traffic]
+    explains: [slow-pod-traffic, NET-POD-022]
 
   NET-POD-017:
     title: Pod latency is within the rtt budget, and no node or link is significantly slower than its peers.

@@ -1,4 +1,4 @@
-"""Judge packet loss and flows that fail by their path (NET-POD-015, NET-POD-016)."""
+"""Verify packet loss between pods, at random and on single ECMP paths (NET-POD-015)."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from meshproof.model.verdict import Finding, Verdict, conclude
 CONFIDENCE = 0.99
 ECMP_PATHS = 16
 
+_Link = frozenset[tuple[str, str]]
 _Localizer = Callable[[Cells, float], list[Place]]
 _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localizer, str], ...] = (
     (
@@ -50,54 +51,19 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
 
 @requirement("NET-POD-015")
 def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections) -> Verdict:
-    """Verify that no node, link or direction loses significantly more than the budget, or all packets for a moment."""
+    """Verify that no node, link, direction or ECMP path loses significantly more than the budget (NET-POD-015)."""
     budget = plan.budgets.loss
-    violations, warnings = _check_heartbeats(idle.heartbeats)
-    interrupted = {pair.regions for pair in _confirmed_blackouts(idle.heartbeats)}
-    explained = {_ends(each.pair) for each in loss.samples if each.pair.regions in interrupted}
-    gaps = gap_findings([*loss.gaps, *(gap for gap in idle.gaps if "heartbeat" in gap.parts)]) + _unanswered(plan, loss)
-    # A bad ECMP path also loses datagrams; NET-POD-016 reports it.
-    by_flow = _links_with_stuck_flows(loss)
-    for what, count, packets, find_places, cause in _KINDS:
-        cells = count_cells((sample.pair, *count(sample)) for sample in loss.samples)
-        # One-way loss comes first, and also accounts for the round trips of both directions.
-        pods = {pair: cell for pair, cell in _pods(cells).items() if _ends(pair) not in explained}
-        pods = {pair: cell for pair, cell in pods.items() if packets == 1 or _ends(pair) not in by_flow}
-        for place in find_places(pods, packets * budget):
-            observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
-            layer = path_layer(in_underlay(place, cells, packets * budget))
-            violations.append(Finding(place.name, f"at most {budget:.2%} in each direction", observed, cause, layer))
-            explained.update(map(_ends, place.pairs))
-    segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
-    figures = []
-    for name, counts in group_by_regions(segments.items()).items():
-        lost, sent = map(sum, zip(*counts, strict=True))
-        figures.append(f"{name}: {lost} of {sent} lost, below {upper_bound(lost, sent, CONFIDENCE):.2%}")
-        if lost > budget * sent and not violations:
-            gaps.append(Finding(name, "a significant result", f"{lost} of {sent} segments lost, close to the budget"))
-    return conclude(
-        expected=f"no node, link or direction loses more than {budget:.2%} of the packets between pods",
-        examined=len(segments),
-        what="node pairs",
-        measured=f"at {CONFIDENCE:.0%} confidence, {'; '.join(figures)}",
-        violations=violations,
-        gaps=gaps,
-        warnings=warnings,
-    )
-
-
-@requirement("NET-POD-016")
-def test_every_source_port_works(plan: Plan, loss: PacketLoss) -> Verdict:
-    """Verify that no flow keeps failing while others between the same pods work (NET-POD-016)."""
-    flows, stuck = (Counter[frozenset[tuple[str, str]]]() for _ in range(2))
     samples = [sample for sample in loss.samples if sample.delivered and not sample.pair.on_host]
+    flows, stuck, delayed = (Counter[_Link]() for _ in range(3))
     for sample in samples:
         flows[_ends(sample.pair)] += sample.flows
         stuck[_ends(sample.pair)] += len(sample.stuck)
-    bad = _links_with_stuck_flows(loss)
+        delayed[_ends(sample.pair)] += sample.delayed
+    # Random loss delays far more flows than it stops. A bad ECMP path also accounts for the other losses of its link.
+    explained = {link for link, count in stuck.items() if count > max(1, delayed[link])}
+    violations, warnings = _check_heartbeats(idle.heartbeats)
     hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
-    violations = []
-    for place in localize({sample.pair: (_ends(sample.pair) in bad, 1) for sample in samples}, directed=False):
+    for place in localize({sample.pair: (_ends(sample.pair) in explained, 1) for sample in samples}, directed=False):
         links, pairs = set(map(_ends, place.pairs)), set(place.pairs)
         example = next(sample for sample in samples if sample.pair in pairs and sample.stuck)
         violations.append(
@@ -110,46 +76,53 @@ def test_every_source_port_works(plan: Plan, loss: PacketLoss) -> Verdict:
                 path_layer(in_underlay(place, hosts, 0)),
             )
         )
+    interrupted = {pair.regions for pair in _confirmed_blackouts(idle.heartbeats)}
+    explained |= {_ends(each.pair) for each in loss.samples if each.pair.regions in interrupted}
+    for what, count, packets, find_places, cause in _KINDS:
+        cells = count_cells((sample.pair, *count(sample)) for sample in loss.samples)
+        # One-way loss comes first, and also accounts for the round trips of both directions.
+        pods = {pair: cell for pair, cell in _pods(cells).items() if _ends(pair) not in explained}
+        for place in find_places(pods, packets * budget):
+            observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
+            layer = path_layer(in_underlay(place, cells, packets * budget))
+            violations.append(Finding(place.name, f"at most {budget:.2%} in each direction", observed, cause, layer))
+            explained.update(map(_ends, place.pairs))
+    segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
+    delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
+    gaps = gap_findings([*loss.gaps, *(gap for gap in idle.gaps if "heartbeat" in gap.parts)])
+    gaps += unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")
     # A flow that the kernel moves to another path is only delayed by a dead one.
     moved = {each.pair: (not each.held and each.delayed > 0, 1) for each in samples}
     has_outer_port = plan.encapsulation not in (Encapsulation.NONE, Encapsulation.IPIP)
-    unheld = [
+    gaps += [
         Finding(place.name, "flows that keep their path", "flows were delayed, and Linux before 5.18 then moves them")
         for place in localize(moved if has_outer_port else {})
     ]
     fewest = min(flows.values(), default=0)
+    figures = []
+    for name, counts in group_by_regions(segments.items()).items():
+        lost, sent = map(sum, zip(*counts, strict=True))
+        figures.append(f"{name}: {lost} of {sent} lost, below {upper_bound(lost, sent, CONFIDENCE):.2%}")
+        if lost > budget * sent and not violations:
+            gaps.append(Finding(name, "a significant result", f"{lost} of {sent} segments lost, close to the budget"))
     return conclude(
-        expected="TCP between two pods works on every path",
-        examined=len(flows),
+        expected=f"no node, link, direction or path loses more than {budget:.2%} of the packets between pods",
+        examined=len(segments),
         what="node pairs",
-        measured=f"at least {fewest} flows each, which find one bad path in {ECMP_PATHS} with a probability of "
-        f"{1 - (1 - 1 / ECMP_PATHS) ** fewest:.1%}",
+        measured=f"at {CONFIDENCE:.0%} confidence, {'; '.join(figures)}; at least {fewest} flows per link, "
+        f"which find one bad path in {ECMP_PATHS} with a probability of {1 - (1 - 1 / ECMP_PATHS) ** fewest:.1%}",
         violations=violations,
-        gaps=gap_findings(loss.gaps) + _unanswered(plan, loss) + unheld,
+        gaps=gaps,
+        warnings=warnings,
     )
 
 
-def _links_with_stuck_flows(loss: PacketLoss) -> set[frozenset[tuple[str, str]]]:
-    """Return the links between pods that violate NET-POD-016. Random loss delays far more flows than it stops."""
-    stuck, delayed = (Counter[frozenset[tuple[str, str]]]() for _ in range(2))
-    for sample in loss.samples:
-        if sample.delivered and not sample.pair.on_host:
-            stuck[_ends(sample.pair)] += len(sample.stuck)
-            delayed[_ends(sample.pair)] += sample.delayed
-    return {ends for ends, count in stuck.items() if count > max(1, delayed[ends])}
-
-
-def _ends(pair: NodePair) -> frozenset[tuple[str, str]]:
+def _ends(pair: NodePair) -> _Link:
     return frozenset((pair.source, pair.target))
 
 
 def _pods(cells: Cells) -> Cells:
     return {pair: cell for pair, cell in cells.items() if not pair.on_host}
-
-
-def _unanswered(plan: Plan, loss: PacketLoss) -> list[Finding]:
-    delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
-    return unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")
 
 
 def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:

@@ -1,4 +1,4 @@
-"""Pod-to-pod reachability: connectivity by protocol, source addresses and hop counts."""
+"""Pod-to-pod reachability: connectivity, source addresses and hop counts."""
 
 from __future__ import annotations
 
@@ -6,17 +6,15 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
-from operator import itemgetter
 
 from meshproof import ClusterRef, PathRef, RegionRef, requirement
 from meshproof.analysis.reachability.matrix import (
     DIRECT_PATH_TTL,
     MatrixView,
-    Pair,
     check_source_preserved,
     truncate,
-    unprobed_nodes,
 )
+from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     Inventory,
     ProbeOutcome,
@@ -26,44 +24,24 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import (
-    describe_members,
     group_by_location,
     qualify_name,
 )
-from meshproof.model.measurements import format_counts, format_durations
+from meshproof.model.measurements import format_durations
 from meshproof.model.plan import Encapsulation, Plan
-from meshproof.model.sampling import coverage_note, group_pairs, required_pairs
 from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_applicable
 
 
-@requirement("NET-POD-001")
-def test_icmp_across_clusters(plan: Plan, reachability: ReachabilityMatrix) -> Verdict:
-    judge = partial(check_between_clusters, plan, protocol=ProbeProtocol.ICMP)
-    return check_each_family(plan, reachability, judge)
-
-
 @requirement("NET-POD-002")
-def test_tcp_across_clusters(plan: Plan, reachability: ReachabilityMatrix) -> Verdict:
-    judge = partial(check_between_clusters, plan, protocol=ProbeProtocol.TCP)
-    return check_each_family(plan, reachability, judge)
-
-
-@requirement("NET-POD-003")
-def test_udp_across_clusters(plan: Plan, reachability: ReachabilityMatrix) -> Verdict:
-    judge = partial(check_between_clusters, plan, protocol=ProbeProtocol.UDP)
-    return check_each_family(plan, reachability, judge)
+def test_pods_reach_each_other_across_clusters(
+    plan: Plan, reachability: ReachabilityMatrix, inventory: Inventory
+) -> Verdict:
+    return check_each_family(plan, reachability, partial(check_between_clusters, plan, inventory))
 
 
 @requirement("NET-POD-004")
 def test_no_snat_across_clusters(plan: Plan, reachability: ReachabilityMatrix, inventory: Inventory) -> Verdict:
     return check_each_family(plan, reachability, partial(check_source_preserved, inventory))
-
-
-@requirement("NET-POD-005")
-def test_every_pair_of_nodes_is_connected(
-    plan: Plan, reachability: ReachabilityMatrix, inventory: Inventory
-) -> Verdict:
-    return check_each_family(plan, reachability, partial(check_node_pairs, plan, inventory))
 
 
 @requirement("NET-POD-006")
@@ -102,29 +80,35 @@ def _gaps(verdict: Verdict) -> tuple[Finding, ...]:
     return verdict.gaps if verdict.outcome is Outcome.VIOLATED else verdict.findings
 
 
-def check_between_clusters(plan: Plan, matrix: ReachabilityMatrix, protocol: ProbeProtocol) -> Verdict:
-    """Verify cross-cluster pod connectivity over one protocol (NET-POD-001 to 003)."""
+def check_between_clusters(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
+    """Verify pod connectivity between the nodes of different clusters (NET-POD-002)."""
     view = MatrixView(matrix)
-    tally = view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS)
-    directions = len(plan.ordered_pairs())
-    probed = {(view.regions[source], view.regions[target]) for source, target in tally.probes.pairs}
+    tallies = [view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
+    with_pods = {(end.region, end.node) for end in matrix.endpoints if not end.on_host}
+    gaps = [*gap_findings([*inventory.gaps, *matrix.gaps]), *view.agent_gaps()]
+    gaps += (
+        Finding("node " + qualify_name(node), "a probe pod on the node", "no probe pod")
+        for each in planned_nodes(plan, inventory)
+        if (node := (each.region, each.name)) not in with_pods
+    )
+    for tally in tallies:
+        probed = {(view.regions[source], view.regions[target]) for source, target in tally.probes.pairs}
+        gaps += view.inconclusive_gaps(tally) + view.coverage_gaps(tally, plan)
+        gaps += (
+            Finding(
+                PathRef(RegionRef(a.name), RegionRef(b.name)), f"{tally.protocol.value.upper()} probes", "not probed"
+            )
+            for a, b in plan.ordered_pairs()
+            if (a.name, b.name) not in probed
+        )
     return conclude(
-        expected="pods of all clusters reach each other over "
-        f"{_PROTOCOL_LABELS[protocol]}, in all {directions} directions",
-        examined=len(tally.probes),
-        what=f"cross-cluster {protocol.value.upper()} probes{view.sample_note}",
-        measured=format_durations(tally.probes.rtt, "RTT"),
-        violations=view.violations(tally),
-        gaps=[
-            *view.inconclusive_gaps(tally),
-            *view.coverage_gaps(tally, plan),
-            *(
-                Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), f"{protocol.value.upper()} probes", "not probed")
-                for a, b in plan.ordered_pairs()
-                if (a.name, b.name) not in probed
-            ),
-        ],
-        warnings=view.retry_warnings(),
+        expected="pods on any two nodes of different clusters reach each other over ICMP, TCP and UDP",
+        examined=sum(len(tally.probes) for tally in tallies),
+        what=f"cross-cluster probes{view.sample_note}",
+        measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
+        violations=view.violations(tallies),
+        gaps=dict.fromkeys(gaps),
+        warnings=view.retry_warnings() + view.sampling_warnings(),
     )
 
 
@@ -141,7 +125,7 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
         examined=sum(len(tally.probes) for tally in tallies),
         what=f"intra-cluster probes{view.sample_note}",
         measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
-        violations=[finding for tally in tallies for finding in view.violations(tally)],
+        violations=view.violations(tallies),
         gaps=[
             *(finding for tally in tallies for finding in view.inconclusive_gaps(tally)),
             *view.agent_gaps(),
@@ -152,69 +136,6 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
                 if region.node_count > 1 and region.name not in probed
             ),
         ],
-    )
-
-
-def check_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
-    """Verify that pods on every cross-cluster node pair connect over at least one protocol (NET-POD-005)."""
-    view = MatrixView(matrix)
-    nodes = [(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
-    tallies = [view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
-    opened = frozenset[Pair]().union(*(tally.probes.open_pairs for tally in tallies))
-    connected = {(nodes[source], nodes[target]) for source, target in opened}
-    failed = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.failed}
-    inconclusive = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.inconclusive}
-    broken = sorted(failed - connected)
-    inconclusive -= connected | failed
-    all_nodes = [(node.region, node.name) for node in inventory.nodes]
-    probed = {nodes[index] for index, endpoint in enumerate(matrix.endpoints) if not endpoint.on_host}
-    planned = {region.name for region in plan.regions}
-    planned_nodes = [node for node in all_nodes if node[0] in planned]
-    senders, attempted = [node for node in planned_nodes if node in probed], connected | failed | inconclusive
-    required = required_pairs(matrix.node_sample, senders, senders, attempted)
-    return conclude(
-        expected="pods on any two nodes of different clusters reach each other, control-plane nodes included",
-        examined=len(connected | failed),
-        what=f"ordered cross-cluster node pairs{coverage_note(attempted)}",
-        measured=format_counts(f"{source[0]} -> {target[0]}" for source, target in connected),
-        violations=truncate(
-            [
-                Finding(
-                    PathRef(
-                        describe_members(sources, all_nodes, "nodes"), describe_members(targets, all_nodes, "nodes")
-                    ),
-                    "at least one successful probe between their pods",
-                    "no probe succeeded over any protocol",
-                    view.underlay_hint({(a, b) for a in sources for b in targets}),
-                )
-                for sources, targets in group_pairs(matrix.node_sample, broken, attempted, itemgetter(0))
-            ],
-            "groups of node pairs",
-        ),
-        gaps=[
-            *gap_findings([*inventory.gaps, *matrix.gaps]),
-            *view.agent_gaps(),
-            *(
-                Finding("node " + qualify_name(node), "a probe pod on the node", "no probe pod")
-                for node in planned_nodes
-                if node not in probed
-            ),
-            *(
-                Finding(
-                    PathRef(
-                        describe_members(sources, all_nodes, "nodes"), describe_members(targets, all_nodes, "nodes")
-                    ),
-                    "a conclusive probe",
-                    "all probes were inconclusive",
-                )
-                for sources, targets in group_by_location(sorted(inconclusive))
-            ),
-            *unprobed_nodes(
-                (pair for pair in required if pair[0][0] != pair[1][0] and pair not in attempted),
-                "one to every node of the other clusters, or to a sample of them",
-            ),
-        ],
-        warnings=view.sampling_warnings(),
     )
 
 
@@ -266,10 +187,3 @@ def _echo_replies(matrix: ReachabilityMatrix, scope: ProbeScope) -> list[tuple[i
         for source, target, ttl, outcome in rows
         if outcome is ProbeOutcome.OPEN and ttl is not None
     ]
-
-
-_PROTOCOL_LABELS = {
-    ProbeProtocol.ICMP: "ICMP echo",
-    ProbeProtocol.TCP: "TCP on an arbitrary port",
-    ProbeProtocol.UDP: "UDP",
-}

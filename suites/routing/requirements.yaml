@@ -18,7 +18,7 @@ requirements:
         Each value equals `regions[].as_number`, `cluster_name` (by default the region name) or `cluster_id`, where
         planned, and is unique in the mesh. Clusters may share an ASN if the plan gives them the same one.
       violated: A value differs from the plan, is shared against the plan, or a node overrides the ASN.
-      inconclusive: A cluster's CNI or DNS configuration could not be read.
+      inconclusive: A cluster's CNI configuration could not be read.
     remedy: >-
       Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct, fix
       `asNumber` and the node annotations (Calico), or the Helm values `cluster.name` and `cluster.id` (Cilium).
@@ -165,82 +165,38 @@ requirements:
     causes: [session-loss]
 
   NET-ROUTE-008:
-    title: Every node has a route to every IPAM block that a remote node owns in its cluster's pod CIDR.
+    title: Every node routes each remote IPAM block to the node that owns it, with the planned encapsulation.
     severity: blocker
     confirm: pod-routes
     needs: [node-probes]
     method:
       observation: >-
-        Reads the IPAM blocks and every node's kernel routes, plus Cilium's BPF maps. With native routing, each remote
-        pod CIDR is checked instead of its blocks, and only then does the default route count. Routing tables that no
-        `ip rule` selects are ignored.
+        Reads the IPAM blocks and every node's kernel routes and devices, plus Cilium's BPF maps. Resolves each route to
+        its tunnel endpoint or, without encapsulation, its BGP next hop; routes through Calico's WireGuard have neither.
+        Routing tables that no `ip rule` selects are ignored. With native routing, each remote pod CIDR is checked
+        instead of its blocks, the default route counts, and the next hops are read from the VPC route tables if there
+        are cloud facts and `block_size` is not 32.
       met: >-
-        The longest matching route and all more specific routes are unicast routes. With native routing, they have a
-        gateway.
-      violated: A route is missing, or a route such as a blackhole discards traffic to all or part of the destination.
-      inconclusive: A node's routes, or a cluster's inventory or IPAM blocks, could not be read.
-    remedy: >-
-      Trace the route from the CNI agent on the owning node, through the route reflectors or clustermesh-apiserver, to
-      the agent on the affected node. Then inspect `ip route show table all` on that node.
-    layer: fib
-    per_path: true
-    symptom_of: [route-loss]
-    causes: [route-loss]
-
-  NET-ROUTE-009:
-    title: The next hop of a remote pod route is the node that owns the block or hosts the address.
-    severity: critical
-    confirm: pod-routes
-    needs: [node-probes]
-    method:
-      observation: >-
-        Resolves each route to a remote IPAM block to its tunnel endpoint or, without encapsulation, its BGP next hop.
-        With native routing, reads the VPC route tables instead, except in regions whose `block_size` is 32. Not
-        applicable with Calico's WireGuard.
-      met: >-
-        Every next hop is the block's owner. A /32 for a pod or tunnel address points to the node that hosts it, because
-        Calico can borrow addresses from another node's block.
+        The longest matching route and all more specific routes are unicast routes through a device of the type
+        `cni.encapsulation` or `cni.encryption`, with the block's owner as next hop. A /32 for a pod or tunnel address
+        points to the node that hosts it, because Calico can borrow addresses from another node's block. With native
+        routing, the routes have a gateway.
       violated: >-
-        A route has another next hop or points into an unallocated part of a remote pod CIDR; a borrowed address has no
-        /32 route; or the VPC has no route for a node's pod CIDR.
+        A route is missing, discards traffic, uses another device, has another next hop, or points into an unallocated
+        part of a remote pod CIDR; a borrowed address has no /32 route; or the VPC has no route for a node's pod CIDR.
       inconclusive: >-
-        A node's routes, or a cluster's inventory or IPAM blocks, could not be read; a VPC could not be read; or a next
-        hop or owner is unknown.
+        A node's routes, or a cluster's inventory, IPAM blocks or VPC, could not be read; or a device, next hop or owner
+        is unknown.
     remedy: >-
-      Remove static or stale routes that override the route to the block. With Calico, set `keepOriginalNextHop: true`
-      on cross-cluster BGPPeers. With native routing, point the VPC route for each pod CIDR to its node.
+      For a missing route, trace it from the CNI agent on the owning node, through the route reflectors or
+      clustermesh-apiserver, to the affected node. For a wrong one, remove static or stale routes (`ip route show table
+      all`), and check the encapsulation of the remote CIDR's IPPool and `keepOriginalNextHop` (Calico), or
+      `routing-mode` and `tunnel-protocol` (Cilium). With native routing, point the VPC route for each pod CIDR to its
+      node.
     layer: fib
     per_path: true
     symptom_of: [route-loss]
     causes: [route-loss]
-    # A NodePort may be served by a pod on another node, which a wrong next hop makes unreachable.
-    explains: [NET-UNDR-011, MESH-CP-012]
-
-  NET-ROUTE-010:
-    title: Routes to remote IPAM blocks use a tunnel device of the planned type.
-    severity: critical
-    confirm: fib
-    cni: [calico, cilium]
-    needs: [node-probes]
-    method:
-      observation: >-
-        Reads the output device of every unicast route to all or part of a remote block. Not applicable if
-        `cni.encapsulation` is `none`.
-      met: The type of every output device equals `cni.encapsulation` or `cni.encryption`.
-      violated: A route uses a device of another type.
-      inconclusive: >-
-        A node's routes, or a cluster's inventory or IPAM blocks, could not be read, or a device is not in the node's
-        device list.
-    remedy: >-
-      Check `cni.encapsulation` in the environment file. If the file is correct, fix the encapsulation of the remote
-      CIDR's IPPool (Calico) or `routing-mode` and `tunnel-protocol` (Cilium), and remove static routes that bypass the
-      tunnel.
-    layer: encapsulation  # the route bypasses the tunnel
-    per_path: true
-    symptom_of: [route-loss]
-    causes: [route-loss]
-    # A route that bypasses the tunnel has no mesh node as its next hop, and BGP redistributes it.
-    explains: [NET-ROUTE-009, NET-ROUTE-016, NET-ROUTE-018, NET-MTU-004, NET-MTU-005]
 
   NET-ROUTE-011:
     title: Nodes have routes to all remote service CIDRs if services are routed, and to none otherwise.
@@ -254,35 +210,20 @@ requirements:
       met: >-
         With `cni.services_routed`, each cluster advertises its service CIDR and every remote node routes it to a node
         of that cluster; with native routing, a route to a gateway suffices. Without it, nothing is advertised, no
-        unicast route lies inside a remote service CIDR, and no tunnel route covers one.
+        unicast route lies inside a remote service CIDR, and no tunnel route covers one. With Calico, no node has a
+        route from BGP that overlaps its own cluster's service CIDR.
       violated: >-
         A routed service CIDR is not advertised, has no unicast route, or has a next hop outside its cluster or outside
-        the tunnel; or an unrouted one is advertised or has a route. More specific routes count too.
+        the tunnel; an unrouted one is advertised or has a route; or BIRD has installed a route to the local one. More
+        specific routes count too.
       inconclusive: >-
         A node's routes, or a cluster's inventory or configuration, could not be read, or a next hop is unknown.
     remedy: >-
       Check `regions[].service_cidr` and `cni.services_routed` in the environment file. If the file is correct, check
-      `serviceClusterIPs` in BGPConfiguration/default, the IPPools for remote service CIDRs and static routes on the
-      nodes.
+      `serviceClusterIPs` in BGPConfiguration/default, the IPPools for remote service CIDRs, the export filter of BIRD's
+      kernel protocol and static routes on the nodes.
     layer: fib
     symptom_of: [route-loss]
-    causes: [dns-failure, NET-POD-008]
-
-  NET-ROUTE-012:
-    title: No node installs a BGP route to its own cluster's service CIDR.
-    severity: normal
-    confirm: fib
-    cni: [calico]
-    needs: [bgp, node-probes]
-    method:
-      observation: Reads the kernel routes with protocol `bird` or `bgp` on every node. The default route is ignored.
-      met: No such route overlaps `regions[].service_cidr` of the node's cluster.
-      violated: Such a route overlaps the local service CIDR.
-      inconclusive: A node's routes or a cluster's inventory could not be read.
-    remedy: >-
-      Check `regions[].service_cidr` in the environment file. If the file is correct, find the advertiser with `birdcl
-      show route all`, and check `serviceClusterIPs` and the export filter of BIRD's kernel protocol.
-    layer: fib
     causes: [dns-failure, NET-POD-008]
 
   NET-ROUTE-013:
@@ -402,7 +343,7 @@ requirements:
     layer: rib
     symptom_of: [route-loss]
     causes: [slow-convergence]
-    depends_on: [NET-POD-001]
+    depends_on: [NET-POD-002]
 
   NET-ROUTE-018:
     title: Between clusters with an Established BGP session, the best paths have no transit AS.
@@ -444,7 +385,8 @@ requirements:
       the affected node with the remote CiliumNodes, and check the logs of the remote clustermesh-apiserver.
     layer: rib
     symptom_of: [route-loss]
-    causes: [route-loss]
+    # A wrong address is in the addressing layer. It makes the NodePorts that pods on that node serve unreachable.
+    causes: [route-loss, NET-UNDR-011, MESH-CP-012]
 
   NET-ROUTE-020:
     title: Every Cilium agent has the security identities of all clusters, under the correct cluster name.
@@ -494,4 +436,4 @@ requirements:
     layer: session
     symptom_of: [route-loss]
     causes: [route-loss]
-    depends_on: [NET-POD-001]
+    depends_on: [NET-POD-002]

@@ -36,9 +36,9 @@ from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables, reporting_nodes
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from meshproof.model.layer import Layer
-from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Verdict, conclude
 
 BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
 """The kernel route protocols of BGP daemons. 12 is RTPROT_BIRD."""
@@ -56,143 +56,75 @@ DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 def test_nodes_have_routes_to_all_remote_blocks(
     plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
 ) -> Verdict:
-    """Verify that every node has a unicast route for all addresses of every remote IPAM block (NET-ROUTE-008)."""
+    """Verify that every node routes each remote IPAM block through the tunnel to its owner (NET-ROUTE-008).
+
+    A route has one finding at most: it is missing or discards packets, bypasses the tunnel, or has a wrong next hop.
+    """
     if plan.vpc_routes_pods:
         return check_node_routes(plan, inventory, forwarding)
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
-    deviations: list[_Deviation] = []
-    prefixes = set()
-    for nodes, block, covering, more_specific in fib.block_routes():
-        if covering is None:
-            deviations += product(nodes, [(block, _Problem("no route"))])
-            continue
-        prefixes.add(covering.prefix)
-        discarding = [route for route in (covering, *more_specific) if route.kind != "unicast"]
-        if discarding:
-            deviations += product(nodes, [(block, _Problem(_describe_kind(discarding[0]), kind=discarding[0].kind))])
-    return conclude(
-        expected="every node has a route to every remote IPAM block",
-        examined=fib.pairs,
-        what="routes from a node to a remote block",
-        measured=format_values(prefixes),
-        violations=fib.findings(deviations, "a unicast route", fib.missing_route_cause, fib.missing_route_layer),
-        gaps=fib.gaps,
-    )
-
-
-@requirement("NET-ROUTE-009")
-def test_next_hop_is_block_owner(
-    plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
-) -> Verdict:
-    """Verify that remote pod routes point to the node that owns the block or hosts the address (NET-ROUTE-009)."""
-    if plan.vpc_routes_pods:
-        return not_applicable("nodes route remote blocks to their owners", "with native routing, the VPC routes them")
-    if plan.cni is Cni.CALICO_BGP and plan.encrypted:
-        return not_applicable("nodes route remote blocks to their owners", "WireGuard routes have no next hop")
-    fib = _Fib(plan, inventory, addressing, forwarding, routing)
-    deviations: list[_Deviation] = []
-    unknown: list[tuple[NodeKey, RemoteBlock]] = []
-    next_hops: set[tuple[IPv4Network, IPv4Address | None]] = set()
+    # WireGuard routes have no next hop, and "not the owner" proves nothing unless all nodes and blocks are known.
+    has_owners = not ((plan.cni is Cni.CALICO_BGP and plan.encrypted) or inventory.gaps or addressing.gaps)
+    missing: list[_Deviation] = []
+    bypassing: list[_Deviation] = []
+    misdirected: list[_Deviation] = []
+    unknown: list[_Deviation] = []
+    next_hops: set[tuple[IPv4Network, IPv4Address | str]] = set()
     examined = 0
-    for nodes, block, route in fib.forwarding_routes():
+    for nodes, block, covering, more_specific in fib.block_routes():
         examined += len(nodes)
-        endpoints = fib.next_hops(nodes[0], route)
-        next_hops.update((route.prefix, address) for address in endpoints)
-        # Calico IPAM can borrow an address from another node's block.
-        allowed = fib.address_hosts.get(route.prefix) or block.endpoints
-        unexpected = [address for address in endpoints if address is not None and address not in allowed]
-        if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
-            covers_block = route.prefix.prefixlen <= block.cidr.prefixlen
-            qualifier = "" if covers_block else f"more specific route {route.prefix} has "
-            text = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
-            problem = _Problem(text, hops=tuple(unexpected), more_specific=not covers_block)
-            deviations += product(nodes, [(block, problem)])
-        elif not block.endpoints or (None in endpoints and route.prefix.prefixlen <= block.cidr.prefixlen):
-            unknown += product(nodes, [block])
-    unrouted = [
-        (node, (address, _Problem(f"no /32 route for the borrowed address, so the next hop is {format_list(hops)}")))
-        for nodes, address, hops in fib.unrouted_addresses()
-        for node in nodes
-    ]
-    stale = [
-        (node, (block, _Problem(f"next hop {format_list(map(fib.describe_host, hops))}")))
-        for nodes, block, hops in fib.stale_routes()
-        for node in nodes
-    ]
+        if covering is None:
+            missing += product(nodes, [(block, _Problem("no route"))])
+        for route in filter(None, (covering, *more_specific)):
+            if route.kind != "unicast":
+                missing += product(nodes, [(block, _Problem(_describe_kind(route), kind=route.kind))])
+                continue
+            outside = fib.devices_outside_tunnel(nodes, route)
+            for node, device, kind in outside:
+                if kind is None:
+                    unknown.append((node, (block, _Problem(f"device {device} is not in the device list"))))
+                else:
+                    bypassing.append((node, (block, _Problem(f"output device {device} ({kind or 'not a tunnel'})"))))
+            endpoints = fib.next_hops(nodes[0], route)
+            next_hops.update((route.prefix, hop or "the tunnel") for hop in endpoints or [None])
+            if not has_owners or sum(kind is not None for _, _, kind in outside) >= len(nodes):
+                continue
+            # Calico IPAM can borrow an address from another node's block.
+            allowed = fib.address_hosts.get(route.prefix) or block.endpoints
+            unexpected = [address for address in endpoints if address is not None and address not in allowed]
+            if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
+                qualifier = "" if route is covering else f"more specific route {route.prefix} has "
+                text = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
+                problem = _Problem(text, hops=tuple(unexpected), more_specific=route is not covering)
+                misdirected += product(nodes, [(block, problem)])
+            elif not block.endpoints or (None in endpoints and route is covering):
+                unknown += product(nodes, [(block, _Problem("the next hop or the owner of the block is unknown"))])
     return conclude(
-        expected="the next hop of every remote block is the node that owns it",
+        expected="every node routes each remote IPAM block to its owner, with the planned encapsulation",
         examined=examined,
-        what="routes to remote blocks",
+        what="routes from a node to a remote block",
         measured=format_groups(next_hops, "via"),
         violations=[
-            *fib.findings(deviations, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer),
+            *fib.findings(missing, "a unicast route", fib.missing_route_cause, fib.missing_route_layer),
             *fib.findings(
-                unrouted,
+                bypassing,
+                f"an output device of type {plan.encapsulation.value}",
+                lambda *_: "a static route, or the source cluster does not use this encapsulation for the block",
+            ),
+            *fib.findings(misdirected, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer),
+            *fib.findings(
+                fib.unrouted_addresses() if has_owners else (),
                 "a route to the node that hosts the address",
                 lambda *_: "the address is outside its node's blocks, and its /32 is not advertised or is filtered",
             ),
             *fib.findings(
-                stale, "no route to an unallocated block", lambda *_: "the route is stale", fib.next_hop_layer
+                fib.stale_routes() if has_owners else (),
+                "no route to an unallocated block",
+                lambda *_: "the route is stale",
+                fib.next_hop_layer,
             ),
         ],
-        gaps=[
-            *fib.gaps,
-            *(
-                Finding(
-                    PathRef(describe_nodes(nodes, inventory), fib.describe_blocks(blocks)),
-                    "the next hop to be observed",
-                    "the tunnel endpoint, the BGP next hop or the owner of the block is unknown",
-                )
-                for nodes, blocks in group_by_location(unknown)
-            ),
-        ],
-        reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
-    )
-
-
-@requirement("NET-ROUTE-010")
-def test_remote_routes_use_the_tunnel(
-    plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding
-) -> Verdict:
-    """Verify that routes to remote IPAM blocks use a tunnel device of the planned type (NET-ROUTE-010)."""
-    expected = f"routes to remote blocks use a device of type {plan.encapsulation.value}"
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, "cni.encapsulation is none")
-    fib = _Fib(plan, inventory, addressing, forwarding, Routing((), ()))
-    deviations: list[_Deviation] = []
-    unknown: dict[tuple[str, str, str], None] = {}
-    devices: Counter[str] = Counter()
-    examined = 0
-    mismatches: dict[tuple[NodeKey, str], list[tuple[NodeKey, str | None]]] = {}
-    for nodes, block, route in fib.forwarding_routes():
-        examined += len(nodes)
-        for _, device in route.gateways:
-            devices[device] += len(nodes)
-            if (nodes[0], device) not in mismatches:
-                found = ((node, fib.device_kinds.get((*node, device))) for node in nodes)
-                mismatches[nodes[0], device] = [(node, kind) for node, kind in found if kind not in fib.tunnel_kinds]
-            for node, kind in mismatches[nodes[0], device]:
-                if kind is None:
-                    unknown[(*node, device)] = None
-                else:
-                    deviations.append((node, (block, _Problem(f"output device {device} ({kind or 'not a tunnel'})"))))
-    return conclude(
-        expected=expected,
-        examined=examined,
-        what="routes to remote blocks",
-        measured=format_counts(devices.elements(), "via"),
-        violations=fib.findings(
-            deviations,
-            f"an output device of type {plan.encapsulation.value}",
-            lambda *_: "the source cluster is not configured to use this encapsulation for the block",
-        ),
-        gaps=[
-            *fib.gaps,
-            *(
-                Finding(f"device {device} of " + qualify_name((region, node)), "a known type", "not in the device list")
-                for region, node, device in unknown
-            ),
-        ],
+        gaps=[*fib.gaps, *fib.findings(unknown, "the device and next hop to be observed", lambda *_: None)],
     )
 
 
@@ -270,7 +202,7 @@ def test_nodes_have_routes_to_remote_services(
         examined=examined,
         what="routes to remote service CIDRs",
         measured=format_groups(((name, cidr) for name, cidrs in advertised.items() for cidr in cidrs), "advertises"),
-        violations=violations,
+        violations=violations + _local_service_routes(plan, inventory, forwarding),
         gaps=gaps,
         reference_gaps=gap_findings(inventory.gaps),
     )
@@ -327,6 +259,7 @@ def _judge_no_service_routes(
                 for affected, details in group_by_location(deviations)
                 for target, description in details
             ),
+            *_local_service_routes(plan, inventory, forwarding),
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
@@ -335,11 +268,9 @@ def _judge_no_service_routes(
     )
 
 
-@requirement("NET-ROUTE-012")
-def test_local_service_cidr_has_no_bgp_route(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
-    """Verify that no node installs a BGP route to its own cluster's service CIDR (NET-ROUTE-012)."""
-    cidrs = {region.name: region.service_cidr for region in plan.regions}
-    observed = reporting_nodes(forwarding.routes)
+def _local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> list[Finding]:
+    """Return the routes that Calico's BGP daemon has installed to its own cluster's service CIDR."""
+    cidrs = {region.name: region.service_cidr for region in plan.regions if plan.cni is Cni.CALICO_BGP}
     deviations = [
         (node, (str(route.prefix), route.kind))
         for route, holders in distinct_rows(forwarding.routes)
@@ -349,27 +280,16 @@ def test_local_service_cidr_has_no_bgp_route(plan: Plan, inventory: Inventory, f
         and route.prefix.overlaps(cidrs[route.region])
         for node in holders
     ]
-    nodes = [node for node in inventory.nodes if node.region in cidrs]
-    return conclude(
-        expected="no node has a route from BGP to the service CIDR of its own cluster",
-        examined=sum((node.region, node.name) in observed for node in nodes),
-        what="node routing tables",
-        measured=format_values(cidrs.values(), f"{len(forwarding.routes)} routes compared with"),
-        violations=[
-            Finding(
-                PathRef(describe_nodes(affected, inventory), prefix),
-                "no route from BGP",
-                f"{kind} route installed by the BGP daemon",
-                "BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
-            )
-            for affected, details in group_by_location(deviations)
-            for prefix, kind in details
-        ],
-        gaps=[
-            *gap_findings(inventory.gaps),
-            *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in observed),
-        ],
-    )
+    return [
+        Finding(
+            PathRef(describe_nodes(affected, inventory), prefix),
+            "no route from BGP",
+            f"{kind} route installed by the BGP daemon",
+            "BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
+        )
+        for affected, details in group_by_location(deviations)
+        for prefix, kind in details
+    ]
 
 
 @requirement("NET-ROUTE-016")
@@ -510,8 +430,7 @@ class _Fib:
     addressing: Addressing
     forwarding: Forwarding
     routing: Routing
-    pairs: int = field(default=0, init=False)
-    """The number of (node, remote block) pairs that `block_routes` has yielded."""
+    _outside: dict[tuple[NodeKey, int, str], list[tuple[NodeKey, str, str | None]]] = field(default_factory=dict)
 
     @cached_property
     def hosts(self) -> dict[IPv4Address, Node]:
@@ -533,10 +452,20 @@ class _Fib:
         """Device types by (region, node, device name)."""
         return {(link.region, link.node, link.name): link.kind for link in self.forwarding.links}
 
-    @property
-    def tunnel_kinds(self) -> tuple[str, str]:
-        """The types of the devices through which packets may leave for another cluster."""
-        return self.plan.encapsulation.value, self.plan.cni_settings.encryption.value
+    def devices_outside_tunnel(
+        self, nodes: Sequence[NodeKey], route: FibRoute
+    ) -> list[tuple[NodeKey, str, str | None]]:
+        """Return (node, device, type or None if unknown) for each output device that is not the planned tunnel."""
+        if self.plan.encapsulation is Encapsulation.NONE:
+            return []
+        planned = self.plan.encapsulation.value, self.plan.cni_settings.encryption.value
+        outside = []
+        for _, device in route.gateways:
+            if (key := (nodes[0], len(nodes), device)) not in self._outside:
+                found = ((node, device, self.device_kinds.get((*node, device))) for node in nodes)
+                self._outside[key] = [each for each in found if each[2] not in planned]
+            outside += self._outside[key]
+        return outside
 
     def service_route_problem(self, node: NodeKey, route: FibRoute, remote: RegionPlan) -> str | None:
         """Describe why a route to service addresses of `remote` does not deliver there; None if no hop is wrong."""
@@ -545,9 +474,7 @@ class _Fib:
         hops = filter(None, self.next_hops(node, route))
         if foreign := [hop for hop in hops if hop not in self.hosts or self.hosts[hop].region != remote.name]:
             return f"next hop {format_list(foreign)}, outside {remote.name}"
-        kinds = {device: self.device_kinds.get((*node, device)) for _, device in route.gateways}
-        bypassing = [device for device, kind in kinds.items() if kind is not None and kind not in self.tunnel_kinds]
-        if bypassing and self.plan.encapsulation is not Encapsulation.NONE:
+        if bypassing := [device for _, device, kind in self.devices_outside_tunnel([node], route) if kind is not None]:
             return f"output device {format_list(bypassing)} (not the {self.plan.encapsulation.value} tunnel)"
         return None
 
@@ -617,41 +544,34 @@ class _Fib:
 
     def block_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, FibRoute | None, Sequence[FibRoute]]]:
         """Yield (nodes, remote block, longest covering route or None, more specific routes)."""
-        self.pairs = 0
         for nodes in self._groups((node.region, node.name) for node in planned_nodes(self.plan, self.inventory)):
             routes = self._routes[nodes[0]]
             for block in self.blocks[nodes[0][0]]:
-                self.pairs += len(nodes)
                 covering = _lowest_metric(routes.table.longest(block.cidr))
                 yield nodes, block, covering, routes.more_specific.get(block.cidr, ())
 
-    def forwarding_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, FibRoute]]:
-        """Yield the unicast routes to all or part of each remote block."""
-        for nodes, block, covering, more_specific in self.block_routes():
-            for route in (covering, *more_specific):
-                if route is not None and route.kind == "unicast":
-                    yield nodes, block, route
-
-    def unrouted_addresses(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, list[str]]]:
-        """Yield (nodes, address as a block, next hops) for borrowed addresses that follow another node's route."""
+    def unrouted_addresses(self) -> Iterator[_Deviation]:
+        """Yield the borrowed addresses, as blocks, that follow another node's route."""
         leaving = {pod.ip for pod in self.inventory.pods if pod.terminating}  # the address may already be released
         borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
         for region, (_, blocks) in self._remote.items():
             for address, hosts in self.address_hosts.items():
                 lenders = [block for block in blocks.longest(address) if hosts.isdisjoint(block.endpoints)]
                 if lenders and address.network_address not in leaving:
-                    names = tuple(sorted(self.hosts[host].name for host in hosts))
-                    borrowed[region].append(RemoteBlock(lenders[0].region, address, names, frozenset(hosts)))
+                    owners = tuple(sorted(self.hosts[host].name for host in hosts))
+                    borrowed[region].append(RemoteBlock(lenders[0].region, address, owners, frozenset(hosts)))
         for nodes in self._groups(self._routes):
             for each in borrowed[nodes[0][0]]:
                 route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
                 if route is not None and route.prefix != each.cidr:
                     hops = [hop for hop in self.next_hops(nodes[0], route) if hop and hop not in each.endpoints]
                     if hops:
-                        yield nodes, each, [self.describe_host(hop) for hop in hops]
+                        names = format_list(map(self.describe_host, hops))
+                        problem = _Problem(f"no /32 route for the borrowed address, so the next hop is {names}")
+                        yield from product(nodes, [(each, problem)])
 
-    def stale_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, list[IPv4Address]]]:
-        """Yield (nodes, placeholder block, next hops) for unicast routes to unallocated parts of remote pod CIDRs."""
+    def stale_routes(self) -> Iterator[_Deviation]:
+        """Yield the unicast routes to unallocated parts of remote pod CIDRs, with placeholder blocks."""
         unowned = {block.cidr for block in self.addressing.blocks if block.node is None}
         for nodes in self._groups(self._routes):
             for route in self._routes[nodes[0]].unmatched:
@@ -661,7 +581,8 @@ class _Fib:
                 hops = [hop for hop in self.next_hops(nodes[0], route) if hop is not None]
                 if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
                     continue  # a pod keeps its address when the block loses its affinity
-                yield nodes, RemoteBlock(region, route.prefix, ("no node",), frozenset()), hops
+                block = RemoteBlock(region, route.prefix, ("no node",), frozenset())
+                yield from product(nodes, [(block, _Problem(f"next hop {format_list(map(self.describe_host, hops))}"))])
 
     @property
     def gaps(self) -> list[Finding]:

@@ -21,6 +21,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import describe_nodes, gap_findings, remote_ref
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
+from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan, RegionPlan, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
@@ -28,6 +29,8 @@ from meshproof.model.verdict import Finding, Verdict, conclude
 
 _MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
 _MISSED_DELETION = "the agent missed the deletion of the node"
+_MOVED = "the node was replaced or renumbered, and the agent missed the update"
+_LAYERS: dict[str | None, Layer] = {_MOVED: Layer.ADDRESSING}
 _NOT_SYNCED = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
 
 
@@ -74,7 +77,13 @@ def test_remote_nodes_are_synchronized(
         what="remote node entries",
         measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
         violations=[
-            Finding("agents on " + describe_nodes(agents, inventory) + ": node " + target, expected, observed, cause)
+            Finding(
+                "agents on " + describe_nodes(agents, inventory) + ": node " + target,
+                expected,
+                observed,
+                cause,
+                _LAYERS.get(cause),
+            )
             for agents, failures in group_by_location(deviations)
             for target, expected, observed, cause in failures
         ],
@@ -199,8 +208,7 @@ def _node_mismatches(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> 
     """Return (expected, observed, cause) for each difference between an agent's entry and the node."""
     mismatches: list[tuple[str, str, str | None]] = []
     if entry.address != node.internal_ip:
-        cause = "the node was replaced or renumbered, and the agent missed the update"
-        mismatches.append((f"at {node.internal_ip}", f"at {entry.address or 'no address'}", cause))
+        mismatches.append((f"at {node.internal_ip}", f"at {entry.address or 'no address'}", _MOVED))
     missing = sorted(blocks - set(entry.pod_cidrs))
     if missing:
         observed = f"listed with {format_list(entry.pod_cidrs) or 'no pod CIDR'}"

@@ -1,4 +1,4 @@
-"""Verify VPCs, peerings, route tables and source/destination checks from cloud facts (NET-UNDR)."""
+"""Verify the VPC routes to pod CIDRs that native routing needs (NET-ROUTE-008)."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 
 
-@requirement("NET-ROUTE-009", needs=["native-routing", "cloud-network"])
+@requirement("NET-ROUTE-008", needs=["native-routing", "cloud-network"], supplementary=True)
 def test_vpc_routes_pod_cidrs_to_nodes(
     plan: Plan, inventory: Inventory, addressing: Addressing, networks: CloudNetworks
 ) -> Verdict:
-    """Verify that, with native routing, the VPC routes each node's pod CIDR to that node (NET-ROUTE-009)."""
+    """Verify that, with native routing, the VPC routes each node's pod CIDR to that node (NET-ROUTE-008)."""
     expected = "the VPC routes the pod CIDR of every node to that node"
     if all(region.allocates_per_pod for region in plan.regions):
         return not_applicable(expected, "block_size is 32: the VPC delivers the addresses that it allocates")

@@ -99,13 +99,13 @@ requirements:
     needs: [database, disruption]
     method:
       observation: >-
-        Records the history of ledger, bank, register and counter workloads in every outage, with final reads from every
-        region, and runs Jepsen-style checkers on it. Ledgers are read again after each later outage. An indeterminate
-        write may take effect or not.
+        Records the history of ledger and register workloads in every outage, with final reads from every region, and
+        runs Jepsen-style checkers on it. Ledgers are read again after each later outage. An indeterminate write may
+        take effect or not.
       met: No checker finds an anomaly.
       violated: >-
-        A history has a lost write or another anomaly, such as a stale, dirty or aborted read, a lost update, a wrong
-        bank total or a non-linearizable register.
+        A history has a lost write or another anomaly, such as a stale, dirty or aborted read, a lost update or a
+        non-linearizable register.
       inconclusive: >-
         An outage could not be run or its record is incomplete, an outage has fewer than 5 acknowledged writes, final
         reads are missing or differ only by indeterminate writes, or a checker reached its search limit.

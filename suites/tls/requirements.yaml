@@ -40,8 +40,7 @@ requirements:
     remedy: Enable TLS on the console port, with the node certificate or a `ui.crt` from the same CA.
     layer: tls
     symptom_of: [database-listener-down]
-    # The HTTP port carries no SQL.
-    causes: [DB-FORM-019, NET-POL-010]
+    causes: [DB-FORM-004]
     depends_on: [DB-FORM-001]
 
   SEC-TLS-003:
@@ -62,44 +61,29 @@ requirements:
     layer: tls
     causes: [database-outage]
     # An untrusted certificate fails every handshake.
-    explains: [SEC-TLS-002, SEC-TLS-005]
+    explains: [SEC-TLS-002]
 
   SEC-TLS-004:
-    title: A region's node certificates have all the SANs planned for that region.
+    title: A region's node certificates have all its planned SANs, and each pod's can be verified for its FQDN.
     severity: critical
     needs: [database-workload]
     method:
       observation: >-
         Reads the certificate in `database.node_secret` and any different one that a pod serves on the SQL port.
+        Performs TLS handshakes with every pod's SQL and console ports from the other regions, verifying the pod's FQDN
+        (RFC 6125).
       met: >-
         Every certificate has `localhost`, 127.0.0.1 (as an address or a DNS name), and both `PUBLIC_SERVICE` and
         `*.SERVICE` in three forms (bare, with `.NAMESPACE` and with `.NAMESPACE.svc.DOMAIN`). With
         `regions[].clusterset_id`, it also has the wildcard for the pods' `clusterset.local` names.
-      violated: One of these SANs is missing.
-      inconclusive: Secrets could not be read, or a region has no node certificate.
+      violated: >-
+        One of these SANs is missing, or a handshake fails verification for a reason other than issuer, validity period
+        or key usage, which other requirements cover.
+      inconclusive: Secrets could not be read, a region has no node certificate, or a port presented no certificate.
     remedy: >-
       Check `database.namespaces`, `database.service` and `database.public_service` in the environment file. If the file
       is correct, reissue the certificate with all SANs, using `cockroach cert create-node`.
     layer: tls
-    causes: [database-outage]
-
-  SEC-TLS-005:
-    title: The SANs of the certificate that each database pod serves match the pod's FQDN.
-    severity: critical
-    needs: [database-workload]
-    method:
-      observation: >-
-        Performs TLS handshakes with every pod's SQL and console ports from the other regions, verifying the pod's FQDN.
-      met: >-
-        A DNS SAN of every leaf certificate matches the FQDN (RFC 6125). Failures due to issuer, validity period or key
-        usage are left to other requirements.
-      violated: No SAN matches, or verification fails for a reason other than those three.
-      inconclusive: A port presented no certificate, or a region was not probed.
-    remedy: >-
-      Check `database.namespaces` and `database.service` in the environment file. If the file is correct, reissue the
-      region's node certificate with the SAN `*.SERVICE.NAMESPACE.svc.DOMAIN`.
-    layer: tls
-    symptom_of: [database-listener-down, SEC-TLS-004]
     causes: [database-outage]
     depends_on: [DB-FORM-001]
 
@@ -147,7 +131,7 @@ requirements:
     causes: [database-outage]
 
   SEC-TLS-008:
-    title: No CA private key is in a Secret of the database's namespaces or among the keys mounted in its pods.
+    title: No CA key is in a Secret of the database's namespaces, and its pods mount neither that nor the root client's.
     severity: critical
     level: should
     needs: [database-workload]
@@ -155,13 +139,17 @@ requirements:
       observation: >-
         Fingerprints the PEM private keys in all Secrets of the database's namespaces and in the database containers'
         mounts. Mounts are searched two levels deep, except persistent volumes and hidden directories.
-      met: No key belongs to a planned CA or to a CA certificate in those Secrets.
-      violated: A key belongs to such a CA.
+      met: >-
+        No key belongs to a planned CA or to a CA certificate in those Secrets. No mounted key is named
+        `client.root.key`, or belongs to a certificate that has CN `root` or is in `database.client_secret`.
+      violated: There is such a key.
       inconclusive: >-
-        A Secret, file or key could not be read, or a region has no mounted file or no private key in any Secret.
+        A Secret, file or key could not be read, a region has no mounted key or none in any Secret, or there is no root
+        certificate to compare an unidentified key with.
     remedy: >-
-      Keep the key outside the database's namespaces, for example behind a cert-manager ClusterIssuer, and rotate the
-      CA. Anyone who has read the key can impersonate any node or user.
+      Keep the CA's key outside the database's namespaces, for example behind a cert-manager ClusterIssuer, and rotate
+      the CA: anyone who has read the key can impersonate any node or user. Remove `client.root.key` from the Secrets
+      that database pods mount, and run `cockroach init` from a client pod.
     layer: hygiene
 
   SEC-TLS-009:
@@ -201,25 +189,6 @@ requirements:
       Set `defaultMode: 0400` (decimal 256) on the Secret volume, or copy the keys with an init container.
     layer: hygiene
 
-  SEC-TLS-011:
-    title: The root client's key is not mounted in database pods.
-    severity: normal
-    confirm: database-spec
-    level: should
-    needs: [database-workload]
-    method:
-      observation: >-
-        Compares the private keys mounted in database pods with the non-CA certificates that have CN `root` or are in
-        `database.client_secret`.
-      met: No mounted key matches such a certificate or is named `client.root.key`.
-      violated: A mounted key matches or has that name.
-      inconclusive: >-
-        Secrets or files could not be read, a region has no mounted key, or there is no root certificate to compare an
-        unidentified key with.
-    remedy: >-
-      Remove `client.root.key` from the Secrets that database pods mount, and run `cockroach init` from a client pod.
-    layer: hygiene
-
   SEC-TLS-012:
     title: Every certificate in the database's Secrets and on its ports is valid and not overdue for renewal.
     severity: critical
@@ -238,7 +207,7 @@ requirements:
     layer: tls
     causes: [database-outage]
     # An untrusted certificate fails every handshake.
-    explains: [SEC-TLS-002, SEC-TLS-005]
+    explains: [SEC-TLS-002]
     depends_on: [DB-FORM-001]
 
   SEC-TLS-013:

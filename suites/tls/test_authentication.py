@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from meshproof import PodRef, RegionRef, requirement
-from meshproof.analysis.certificate_names import matches_hostname
+from meshproof.analysis.certificate_names import chains_to
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import (
     COCKROACHDB,
-    Certificate,
     DatabasePort,
     Login,
     LoginKind,
@@ -21,12 +20,9 @@ from meshproof.model.facts import (
     Tls,
 )
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_values
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Verdict, conclude
-
-PORT_LABELS = {DatabasePort.SQL: "SQL", DatabasePort.CONSOLE: "console"}
 
 
 @requirement("SEC-TLS-001")
@@ -82,40 +78,6 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-@requirement("SEC-TLS-005")
-def test_served_certificates_match_fqdn(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-005: verify that every pod's certificate is valid for its FQDN."""
-    handshakes = [handshake for handshake in tls.presented if _uses_own_name(plan, handshake)]
-    violations: dict[tuple[str, str, DatabasePort], Finding] = {}
-    for handshake in handshakes:
-        if not handshake.chain:
-            continue
-        subject, expected = (
-            _pod(handshake) + f", {PORT_LABELS[handshake.port]} port",
-            f"a certificate for {handshake.name}",
-        )
-        if not matches_hostname(handshake.chain[0], handshake.name):
-            finding = Finding(subject, expected, f"DNS SANs: {format_list(handshake.chain[0].names) or 'none'}")
-        elif handshake.verified is False and not _has_other_defect(handshake, tls):
-            finding = Finding(
-                subject, f"successful verification as {handshake.name}", f"from {handshake.source}: {handshake.detail}"
-            )
-        else:
-            continue
-        violations.setdefault((handshake.region, handshake.pod, handshake.port), finding)
-    return conclude(
-        expected="every database pod serves a certificate that is valid for its FQDN",
-        examined=sum(bool(handshake.chain) for handshake in handshakes),
-        what="certificates served to other regions",
-        measured=format_values((handshake.name for handshake in handshakes if handshake.chain), "valid for"),
-        violations=violations.values(),
-        gaps=[
-            *(_handshake_gap(handshake) for handshake in handshakes if not handshake.chain),
-            *_coverage_gaps(plan, tls, {handshake.region for handshake in handshakes}),
-        ],
-    )
-
-
 @requirement("SEC-TLS-013")
 def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-013: verify that logins without valid credentials are rejected."""
@@ -152,18 +114,6 @@ def test_untrusted_nodes_are_rejected(plan: Plan, tls: Tls) -> Verdict:
         expected=f"{protocol} connections with a node certificate from an untrusted CA are rejected",
         cause="node certificates are not verified, or an additional CA is trusted",
     )
-
-
-def chains_to(chain: tuple[Certificate, ...], anchors: set[str]) -> bool:
-    """Return whether a chain (leaf first) is signed by one of the trust anchors, given as `Certificate.key`."""
-    signers = {certificate.key: certificate for certificate in chain}
-    certificate, visited = chain[0], set[str]()
-    while certificate.key not in visited:
-        if certificate.issuer_key in anchors:
-            return True
-        visited.add(certificate.key)
-        certificate = signers.get(certificate.issuer_key, certificate)
-    return False
 
 
 def _judge_rejections(plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str) -> Verdict:
@@ -214,20 +164,8 @@ def _describe_client(login: Login) -> str:
     }.get(login.attempt, login.user)
 
 
-def _uses_own_name(plan: Plan, handshake: PresentedChain) -> bool:
-    return handshake.name == database_of(plan).pod_fqdn(handshake.region, handshake.pod)
-
-
-def _has_other_defect(handshake: PresentedChain, tls: Tls) -> bool:
-    """Return whether issuer, validity or key usage explains a failed verification; other requirements cover these."""
-    anchors = {ca.key for ca in tls.trusted_cas}
-    certificates = [*handshake.chain, *tls.trusted_cas]
-    valid = all(certificate.not_before <= tls.at <= certificate.not_after for certificate in certificates)
-    return not chains_to(handshake.chain, anchors) or not valid or not handshake.chain[0].server
-
-
 def _handshake_gap(handshake: PresentedChain) -> Finding:
-    subject = _pod(handshake) + f", {PORT_LABELS[handshake.port]} port, from {handshake.source}"
+    subject = _pod(handshake) + f", console port, from {handshake.source}"
     return Finding(subject, "a certificate to be presented", handshake.detail)
 
 

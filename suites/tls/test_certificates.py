@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from meshproof import PodRef, RegionRef, requirement
-from meshproof.analysis.certificate_names import matches_hostname, planned_sans
+from meshproof.analysis.certificate_names import chains_to, matches_hostname, planned_sans
 from meshproof.analysis.formation.members import database_of, planned_members
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
 from meshproof.model.facts import (
@@ -86,7 +86,7 @@ def _describe_bundle(bundle: Sequence[Certificate]) -> str:
 
 @requirement("SEC-TLS-004")
 def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-004: verify that node certificates have all planned SANs."""
+    """SEC-TLS-004: verify that node certificates have all planned SANs, and verify for their pods' FQDNs."""
     violations, examined = [], 0
     for location, region, certificate in _node_certificates(plan, tls):
         examined += 1
@@ -97,14 +97,32 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls) -> Verdict:
         if missing:
             observed = f"{format_list(missing, limit=8)} missing"
             violations.append(Finding(location, f"all SANs planned for {region}", observed))
+    gaps = [*gap_findings(tls.gaps, "secrets", "presented"), *_without_node_certificate(plan, tls)]
+    rejected: dict[str, Finding] = {}
+    for handshake in tls.presented:
+        if handshake.name != database_of(plan).pod_fqdn(handshake.region, handshake.pod):
+            continue
+        subject = PodRef(handshake.region, handshake.pod) + f", {handshake.port.value} port"
+        if not handshake.chain:
+            gaps.append(Finding(subject, f"a certificate to be presented to {handshake.source}", handshake.detail))
+        elif handshake.verified is False and not _has_other_defect(handshake.chain, tls):
+            names = format_list(handshake.chain[0].names) or "none"
+            observed = f"from {handshake.source}: {handshake.detail}; DNS SANs: {names}"
+            rejected.setdefault(subject, Finding(subject, f"successful verification as {handshake.name}", observed))
     return conclude(
-        expected="every node certificate has the SANs planned for its region",
+        expected="every node certificate has the SANs planned for its region, and is valid for its pods' FQDNs",
         examined=examined,
         what="node certificates",
         measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
-        violations=violations,
-        gaps=[*_secret_gaps(tls), *_without_node_certificate(plan, tls)],
+        violations=[*violations, *rejected.values()],
+        gaps=gaps,
     )
+
+
+def _has_other_defect(chain: tuple[Certificate, ...], tls: Tls) -> bool:
+    """Return whether issuer, validity or key usage explains a failed verification; other requirements cover these."""
+    valid = all(each.not_before <= tls.at <= each.not_after for each in (*chain, *tls.trusted_cas))
+    return not chains_to(chain, {ca.key for ca in tls.trusted_cas}) or not valid or not chain[0].server
 
 
 @requirement("SEC-TLS-006")
@@ -229,34 +247,44 @@ def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
 
 
 @requirement("SEC-TLS-008")
-def test_ca_key_is_not_exposed(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-008: verify that no CA private key is in the database's namespaces or pods."""
+def test_privileged_keys_are_not_exposed(plan: Plan, tls: Tls) -> Verdict:
+    """SEC-TLS-008: verify that no CA key is in the database's namespaces, and no CA or root key in its pods."""
     certificates = [*tls.trusted_cas, *(cert for entry in tls.secrets for cert in entry.certificates)]
     ca_names = {cert.key: cert.subject for cert in certificates if cert.is_ca}
-    keys = [entry for entry in tls.secrets if entry.private_key]
+    root_keys = {
+        certificate.key
+        for entry in tls.secrets
+        for certificate in entry.certificates
+        if not certificate.is_ca and (certificate.subject == ROOT or entry.secret == database_of(plan).client_secret)
+    }
+    keys, mounted = [entry for entry in tls.secrets if entry.private_key], [f for f in tls.files if f.private_key]
     violations = [
         Finding(_describe_entry(entry), "no CA private key", f"the key of {ca_names[entry.private_key]}")
         for entry in keys
         if entry.private_key in ca_names
     ]
-    violations += [
-        Finding(PodRef(file.region, file.pod) + f": {file.path}", "no CA private key", "a CA private key")
-        for file in tls.files
-        if file.is_ca_key
+    gaps = [
+        *gap_findings(tls.gaps, "secrets", "other_secrets", "files"),
+        *missing_region_gaps(plan, {entry.region for entry in keys}, "a private key in its Secrets, as the control,"),
+        *missing_region_gaps(plan, {file.region for file in mounted}, "mounted keys"),
     ]
+    identified = {certificate.key for _, certificate in _all_certificates(tls)}
+    for file in mounted:
+        subject = PodRef(file.region, file.pod) + f": {file.path}"
+        if file.is_ca_key:
+            violations.append(Finding(subject, "no CA private key", "a CA private key"))
+        elif file.key in root_keys or file.path.endswith(f"/client.{ROOT}.key"):
+            cause = "the node Secret was created from the entire certificate directory"
+            violations.append(Finding(subject, "no root client key", "the root client key", cause))
+        elif not root_keys and file.key not in identified:
+            gaps.append(Finding(subject, "a key of a known certificate", "unidentified key"))
     return conclude(
-        expected="no CA private key is in a Secret of the database's namespaces or mounted in its pods",
-        examined=len(keys) + sum(file.private_key for file in tls.files),
+        expected="no CA key is in a Secret of the database's namespaces, and its pods mount no CA or root client key",
+        examined=len(keys) + len(mounted),
         what="private keys in Secrets and pods",
-        measured=format_values(ca_names.values(), "none belongs to"),
+        measured=format_values((*ca_names.values(), ROOT), "none belongs to"),
         violations=violations,
-        gaps=[
-            *gap_findings(tls.gaps, "secrets", "other_secrets", "files"),
-            *missing_region_gaps(
-                plan, {entry.region for entry in keys}, "a private key in its Secrets, as the control,"
-            ),
-            *missing_region_gaps(plan, {file.region for file in tls.files}, "the files of its database pods"),
-        ],
+        gaps=gaps,
     )
 
 
@@ -317,45 +345,6 @@ def test_key_file_modes(plan: Plan, tls: Tls) -> Verdict:
             *gap_findings(tls.gaps, "files"),
             *missing_region_gaps(plan, {file.region for file in keys}, "mounted keys"),
         ],
-    )
-
-
-@requirement("SEC-TLS-011")
-def test_root_key_is_not_mounted(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-011: verify that the root client key is not mounted in database pods."""
-    database = database_of(plan)
-    root_keys = {
-        certificate.key
-        for entry in tls.secrets
-        for certificate in entry.certificates
-        if not certificate.is_ca and (certificate.subject == ROOT or entry.secret == database.client_secret)
-    }
-    keys = [file for file in tls.files if file.private_key]
-    violations = [
-        Finding(PodRef(file.region, file.pod) + f": {file.path}", "no root client key", "the root client key")
-        for file in keys
-        if file.key in root_keys or file.path.endswith(f"/client.{ROOT}.key")
-    ]
-    identified = {certificate.key for _, certificate in _all_certificates(tls)}
-    return conclude(
-        expected="the root client key is not mounted in database pods",
-        examined=len(keys),
-        what="mounted keys",
-        measured=format_values(file.path for file in keys),
-        violations=violations,
-        gaps=[
-            *_secret_gaps(tls),
-            *gap_findings(tls.gaps, "files"),
-            *missing_region_gaps(plan, {file.region for file in keys}, "mounted keys"),
-            *(
-                Finding(
-                    PodRef(file.region, file.pod) + f": {file.path}", "a key of a known certificate", "unidentified key"
-                )
-                for file in keys
-                if not root_keys and file.key not in identified
-            ),
-        ],
-        cause="the node Secret was created from the entire certificate directory" if violations else None,
     )
 
 

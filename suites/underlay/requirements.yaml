@@ -58,14 +58,15 @@ requirements:
         with `underlay.global_vpc`.
       met: >-
         Each VPC has an active peering with every other, whose remote CIDR, if reported, contains a remote
-        `regions[].node_cidr`, or an available attachment. A peering with an unplanned VPC produces a remark.
-      violated: There is neither, or the peering's remote CIDR contains no remote node CIDR.
+        `regions[].node_cidr`, or an available attachment. A peering with an unplanned VPC produces a remark. On Azure,
+        both ends of a peering have `allowVirtualNetworkAccess` and `allowForwardedTraffic`.
+      violated: There is neither, the peering's remote CIDR contains no remote node CIDR, or one of the options is off.
       inconclusive: >-
-        A region's VPC or peerings could not be read. Also if the path uses an appliance or VPN instead of a peering, or
-        a transit gateway that could not be read.
+        A region's VPC, peerings or peering options could not be read. Also if the path uses an appliance or VPN instead
+        of a peering, or a transit gateway that could not be read.
     remedy: >-
       Check `regions[].network` and `node_cidr` in the environment file. If the file is correct, accept the peering or
-      attachment, or recreate it.
+      attachment, or recreate it. On Azure, enable both options with `az network vnet peering update`.
     layer: underlay
     causes: [underlay-outage]
 
@@ -94,23 +95,6 @@ requirements:
     remedy: >-
       Check `regions[].node_cidr` in the environment file. If the file is correct, correct or delete the reported route.
       Identify a peering by its remote VPC, because its name may be misleading.
-    layer: underlay
-    causes: [underlay-outage]
-
-  NET-UNDR-005:
-    title: Every peering between the regions allows direct and forwarded traffic.
-    severity: critical
-    cloud: azure
-    needs: [cloud-network]
-    method:
-      observation: >-
-        Reads both ends of every VNet peering between planned regions from the cloud API or the file that
-        `underlay.cloud_facts` names.
-      met: >-
-        `allowVirtualNetworkAccess` and `allowForwardedTraffic` are true at every end.
-      violated: Either option is false at one end.
-      inconclusive: A region's peerings could not be read, an option was not reported, or there is no peering.
-    remedy: Enable both options at the reported end with `az network vnet peering update`.
     layer: underlay
     causes: [underlay-outage]
 
@@ -173,31 +157,6 @@ requirements:
     affects_service: false
     symptom_of: [underlay-outage]
 
-  NET-UNDR-009:
-    title: The BGP port is not filtered between route reflectors, or full-mesh nodes, of different regions.
-    severity: blocker
-    confirm: sessions
-    cni: [calico]
-    needs: [bgp, node-probes]
-    method:
-      observation: >-
-        Connects from every node to TCP 179 of the remote route reflectors. TCP MD5 (RFC 2385) drops probes between
-        peers, so with a BGP password the probes of the source region's other nodes decide or, if there are none, an
-        established session. With cloud facts, the security groups are also evaluated for remote node CIDRs. With
-        `cni.bgp: full-mesh`, every node counts as a route reflector. Above `probes.full_mesh_limit` node pairs, the
-        probes are sampled.
-      met: >-
-        Every connection between route reflectors, or its substitute under TCP MD5, is accepted or refused, and no
-        evaluated security group denies it. A refusal produces a remark.
-      violated: A connection times out or is prohibited, or a security group denies it.
-      inconclusive: >-
-        There is no route reflector, a pair was not probed, or a timeout cannot be distinguished from TCP MD5. With
-        cloud facts, also if an instance or security group is missing.
-    remedy: Allow TCP 179 from the node CIDRs of the other regions in security groups and host firewalls.
-    layer: underlay
-    symptom_of: [underlay-outage]
-    causes: [session-loss]
-
   NET-UNDR-010:
     title: The underlay allows the planned pod traffic, encapsulated as planned, between any two nodes.
     severity: blocker
@@ -228,27 +187,31 @@ requirements:
     causes: [session-loss]
 
   NET-UNDR-011:
-    title: The mesh's control-plane port is not filtered between any node and the other regions.
-    severity: critical
-    confirm: kvstore
-    cni: [calico, cilium]
+    title: The ports that Kubernetes, the CNI and the mesh control plane need are not filtered between nodes.
+    severity: blocker
+    confirm: security-groups
     needs: [node-probes]
     method:
       observation: >-
-        Connects from every node to TCP 6443 of the remote control plane nodes (Calico), or to the NodePorts and load
-        balancers of the remote `clustermesh-apiserver` Services (Cilium). With cloud facts, the security groups are
-        also evaluated for these ports on nodes. With Calico, not applicable without `cni.federation`, and not tested if
-        all control planes are managed. Above `probes.full_mesh_limit` node pairs, the probes are sampled.
+        Connects within each cluster to the kubelet (TCP 10250), the API server (6443), Typha (5473) or Cilium health
+        (4240), and between control plane nodes to etcd (2379, 2380). Between clusters, connects to TCP 179 of the route
+        reflectors or full-mesh nodes and, with `cni.federation`, to 6443 of the control plane nodes (Calico), or to the
+        NodePorts and load balancers of `clustermesh-apiserver` (Cilium). TCP MD5 (RFC 2385) drops probes between BGP
+        peers, so with a password the probes of the other nodes decide or, if there are none, an established session.
+        With cloud facts, the security groups are also evaluated for these ports. Above `probes.full_mesh_limit` node
+        pairs, the probes are sampled.
       met: >-
-        Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
+        Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark,
+        and so does a managed control plane, which is not probed.
       violated: A connection times out or is prohibited, or a security group denies it.
       inconclusive: >-
-        A probe is missing or inconclusive, there is no target, or a Service has neither a NodePort nor a load balancer.
-        With cloud facts, also if an instance or security group is missing.
-    remedy: Allow the reported port from the node CIDRs of the other regions in security groups and host firewalls.
+        A probe is missing or inconclusive, a cluster has no route reflector, a timeout cannot be distinguished from TCP
+        MD5, or `clustermesh-apiserver` has neither a NodePort nor a load balancer. With cloud facts, also if an
+        instance or security group is missing.
+    remedy: Allow the reported port from the node CIDR of the source in security groups and host firewalls.
     layer: underlay
     symptom_of: [underlay-outage]
-    causes: [session-loss]
+    causes: [underlay-outage]
 
   NET-UNDR-012:
     title: An administrator can connect to the Kubernetes API of every region, and to SSH if it is planned.
@@ -358,7 +321,7 @@ requirements:
       Check `cni.encapsulation` in the environment file. If the file is correct, set the pool's encapsulation mode to
       `Always`, or disable the source/destination check on every instance.
     layer: underlay
-    causes: [pod-traffic-loss, wrong-path, NET-ROUTE-010, NET-ROUTE-013, NET-MTU-006]
+    causes: [pod-traffic-loss, wrong-path, NET-ROUTE-008, NET-ROUTE-013, NET-MTU-006]
 
   NET-UNDR-017:
     title: The sysctls required for forwarding are enabled and persist across reboots.
@@ -375,48 +338,6 @@ requirements:
     remedy: Set the sysctl to 1 in a file in `/etc/sysctl.d`, and run `sysctl --system`.
     layer: underlay
     causes: [pod-traffic-loss, wrong-path]
-
-  NET-UNDR-018:
-    title: Kubernetes and CNI ports are not filtered between the nodes of a cluster.
-    severity: critical
-    confirm: security-groups
-    needs: [node-probes]
-    method:
-      observation: >-
-        Connects within each cluster to the kubelet (TCP 10250), the API server (6443), and Typha (5473) or Cilium
-        health (4240). Control plane nodes also probe each other's etcd (2379, 2380). With cloud facts, the security
-        groups are also evaluated for these ports and, if the region has an ASN, for BGP. Not applicable if every
-        cluster is planned with one node. Above `probes.full_mesh_limit` node pairs, the probes are sampled.
-      met: >-
-        Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
-      violated: A connection times out or is prohibited, or a security group denies it.
-      inconclusive: >-
-        Nodes could not be listed, a probe is missing or inconclusive, or no cluster has two nodes. With cloud facts,
-        also if an instance or security group is missing.
-    remedy: Allow the reported ports from the region's own node CIDR in security groups and host firewalls.
-    layer: underlay
-    symptom_of: [underlay-outage]
-    causes: [underlay-outage]
-
-  NET-UNDR-019:
-    title: Every schedulable node of the database's node pools has capacity for a database pod beside its other pods.
-    severity: critical
-    confirm: node
-    method:
-      observation: >-
-        Subtracts the pods' resource requests from the allocatable CPU and memory of each schedulable node. Database and
-        probe pods are ignored. Needs `database.cpu` or `database.memory`. Once a database pod of a region is scheduled,
-        node pools without one are skipped. Pools are identified by the labels of EKS, GKE and AKS, or else by instance
-        type.
-      met: The remainder is at least `database.cpu` and `database.memory` on every such node.
-      violated: A node has too little CPU or memory left.
-      inconclusive: >-
-        Nodes or pods could not be listed, a node reports no allocatable resources, or no node is schedulable.
-    remedy: >-
-      Check `database.cpu` and `database.memory` in the environment file. If the file is correct, use larger instances,
-      or lower the requests in the database's StatefulSet.
-    layer: underlay
-    causes: [database-outage, DB-FORM-017]
 
   NET-UNDR-020:
     title: The clocks of any two nodes differ by less than the clock offset budget.

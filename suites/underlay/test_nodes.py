@@ -1,4 +1,4 @@
-"""Verify node connectivity, port exposure, kernel settings, capacity and clock offsets (NET-UNDR).
+"""Verify node connectivity, port exposure, kernel settings and clock offsets (NET-UNDR).
 
 A refused connection shows that a port is unfiltered. That passes between nodes, where other requirements cover the
 listener, and fails from the internet. A timeout from the internet counts only if a control probe reached the address.
@@ -21,7 +21,7 @@ from meshproof.analysis.underlay.nodes import (
     UNFILTERED,
     confirmed_public_addresses,
 )
-from meshproof.analysis.underlay.ports import PORTS, PortProbeSpec, plan_port_probes, skip_mesh_ports
+from meshproof.analysis.underlay.ports import PORTS, plan_port_probes, skip_port_checks
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     ClockOffset,
@@ -30,8 +30,6 @@ from meshproof.model.facts import (
     Inventory,
     KernelSetting,
     MeshConfiguration,
-    Node,
-    Pod,
     PortRole,
     ProbeOutcome,
     ProbeProtocol,
@@ -40,29 +38,18 @@ from meshproof.model.facts import (
     Routing,
     Traceroute,
     Underlay,
+    UnderlayPortProbe,
 )
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
 from meshproof.model.fleet import VantageKind
-from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from meshproof.model.measurements import format_counts, format_durations, format_groups, format_values
-from meshproof.model.plan import DatabasePlan, Plan
+from meshproof.model.plan import BgpTopology, Cni, Plan
 from meshproof.model.sampling import NodePair, NodeSample, coverage_note, group_pairs, required_pairs
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
+from meshproof.model.verdict import Finding, Verdict, conclude
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
-
-CLUSTER_PORT_ROLES = (PortRole.KUBELET, PortRole.API_SERVER, PortRole.ETCD, PortRole.TYPHA, PortRole.HEALTH)
-
-PROBE_LABEL = ("meshproof/owned", "true")
-MEBIBYTE = 1 << 20
-NODE_POOL_LABELS = (
-    "eks.amazonaws.com/nodegroup",
-    "alpha.eksctl.io/nodegroup-name",
-    "cloud.google.com/gke-nodepool",
-    "kubernetes.azure.com/agentpool",
-    "node.kubernetes.io/instance-type",
-)
 
 
 @requirement("NET-UNDR-006")
@@ -162,114 +149,31 @@ def _format_trace(trace: Traceroute) -> str:
     return hops if trace.reached else f"{hops}, and no reply from {trace.target.address}"
 
 
-@requirement("NET-UNDR-009", needs=["bgp"])
-def test_bgp_port_is_unfiltered(
+@requirement("NET-UNDR-011")
+def test_required_ports_are_unfiltered(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing, underlay: Underlay
 ) -> Verdict:
-    """Verify that TCP 179 is unfiltered between route reflectors of different regions (NET-UNDR-009)."""
-    md5_regions = {peering.region for peering in configuration.peerings if peering.authenticated}
-    established = {
-        (session.region, session.node, session.peer_address) for session in routing.sessions if session.established
-    }
-    reflector_nodes = {
+    """Verify that the ports that nodes need, within a cluster and between clusters, are unfiltered (NET-UNDR-011)."""
+    if skipped := skip_port_checks(plan):
+        return skipped
+    port_plan = plan_port_probes(plan, inventory)
+    border_nodes = {
         (node.region, node.name) for region in plan.regions for node in list_border_nodes(plan, inventory, region.name)
     }
-    non_peer_outcomes: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
-    for probe in underlay.port_probes:
-        if probe.role is PortRole.BGP and (probe.source.region, probe.source.node) not in reflector_nodes:
-            non_peer_outcomes[probe.source.region, probe.target.address].append(probe.outcome)
-
-    # With TCP MD5 (RFC 2385), the kernel drops the probe's unsigned SYN if it comes from a peer's address. Probes from
-    # non-peers decide then. Session state is the last resort, because an established connection can outlive a rule.
-    def amend(spec: PortProbeSpec, outcome: ProbeOutcome) -> ProbeOutcome:
-        source, target = spec.source, spec.target
-        if outcome is ProbeOutcome.DROPPED and configuration.gaps:
-            return ProbeOutcome.INCONCLUSIVE  # the session may use TCP MD5
-        if outcome is not ProbeOutcome.DROPPED or not md5_regions & {source.region, target.region}:
-            return outcome
-        if others := non_peer_outcomes[source.region, target.address]:
-            return ProbeOutcome.OPEN if UNFILTERED & set(others) else outcome
-        session = (source.region, source.node, target.address), (target.region, target.node, source.address)
-        return ProbeOutcome.OPEN if established & set(session) else ProbeOutcome.INCONCLUSIVE
-
-    return _judge_port_probes(
-        plan,
-        inventory,
-        underlay,
-        (PortRole.BGP,),
-        sources=reflector_nodes,
-        amend=amend,
-        expected="the BGP port is not filtered between route reflectors of different regions",
-        what="cross-region connections between route reflectors",
-    )
-
-
-@requirement("NET-UNDR-011")
-def test_mesh_control_plane_port_is_unfiltered(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
-    """Verify that the mesh control plane port of remote regions is unfiltered for every node (NET-UNDR-011)."""
-    port_plan = plan_port_probes(plan, inventory)
-    return skip_mesh_ports(plan, port_plan) or _judge_port_probes(
-        plan,
-        inventory,
-        underlay,
-        (PortRole.MESH_CONTROL_PLANE,),
-        expected="the mesh's control-plane port is not filtered between any node and the other regions",
-        what="connections to remote mesh control planes",
-        extra_gaps=port_plan.gaps,
-    )
-
-
-@requirement("NET-UNDR-018")
-def test_intra_cluster_ports_are_unfiltered(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
-    """Verify that Kubernetes and CNI ports are unfiltered within each cluster (NET-UNDR-018)."""
-    if all(region.node_counts[-1] < 2 for region in plan.regions):
-        return not_applicable("ports are open between the nodes of a cluster", "every cluster has only one node")
-    return _judge_port_probes(
-        plan,
-        inventory,
-        underlay,
-        CLUSTER_PORT_ROLES,
-        expected="kubelet, API server, etcd and CNI ports are not filtered within a cluster",
-        what="intra-cluster node connections",
-    )
-
-
-def _judge_port_probes(
-    plan: Plan,
-    inventory: Inventory,
-    underlay: Underlay,
-    roles: Collection[PortRole],
-    *,
-    sources: Collection[NodeKey] | None = None,
-    expected: str,
-    what: str,
-    extra_gaps: Iterable[Finding] = (),
-    amend: Callable[[PortProbeSpec, ProbeOutcome], ProbeOutcome] = lambda _spec, outcome: outcome,
-) -> Verdict:
-    """Judge the port probes of `roles` from `sources`, by default all nodes. `amend` can correct an outcome."""
-    observed = {
-        (probe.source.address, probe.target.address, probe.role, probe.port): (probe.outcome, probe.detail)
-        for probe in underlay.port_probes
-        if probe.role in roles
-    }
+    bgp_outcome = _bgp_outcomes(configuration, routing, underlay, border_nodes)
+    observed = {(each.source.address, each.target.address, each.role, each.port): each for each in underlay.port_probes}
     probed: defaultdict[PortRole, set[NodePair]] = defaultdict(set)
     for probe in underlay.port_probes:
         probed[probe.role].add(((probe.source.region, probe.source.node), (probe.target.region, probe.target.node)))
-    specs = (
-        spec
-        for each in plan_port_probes(plan, inventory).connections
-        if each.role in roles
-        for spec in each.probe_specs(
-            required_pairs(underlay.node_sample, list(each.sources), list(each.targets), probed[each.role])
-        )
-        if sources is None or (spec.source.region, spec.source.node) in sources
-    )
-    results: dict[tuple[NodeKey, NodeKey, str], tuple[ProbeOutcome, str] | None] = {}
-    for spec in specs:
-        source, target = spec.source, spec.target
-        key = (source.region, source.node), (target.region, target.node), f"{spec.role.value}, {spec.port}"
-        result = observed.get((source.address, target.address, spec.role, spec.port))
-        results[key] = None if result is None else (amend(spec, result[0]), result[1])
+    results: dict[tuple[NodeKey, NodeKey, str], PairResult] = {}
+    for each in port_plan.connections:
+        pairs = required_pairs(underlay.node_sample, list(each.sources), list(each.targets), probed[each.role])
+        is_bgp = each.role is PortRole.BGP
+        for spec in each.probe_specs(pair for pair in pairs if not is_bgp or pair[0] in border_nodes):
+            source, target = spec.source, spec.target
+            key = (source.region, source.node), (target.region, target.node), f"{spec.role.value}, {spec.port}"
+            found = observed.get((source.address, target.address, spec.role, spec.port))
+            results[key] = (bgp_outcome(found) if is_bgp else found.outcome, found.detail) if found else None
     failed: defaultdict[str, list[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]]] = defaultdict(list)
     for (start, end, port), result in results.items():
         if result is not None and result[0] not in UNFILTERED and result[0] is not ProbeOutcome.INCONCLUSIVE:
@@ -281,9 +185,10 @@ def _judge_port_probes(
     }
     refused = sum(result is not None and result[0] is ProbeOutcome.REFUSED for result in results.values())
     return conclude(
-        expected=expected,
+        expected="the ports of Kubernetes, the CNI and the mesh control plane are not filtered between nodes",
         examined=sum(result is not None for result in results.values()),
-        what=what + (coverage_note({(a, b) for a, b, _ in results}) if underlay.node_sample else ""),
+        what="connections between nodes"
+        + (coverage_note({(a, b) for a, b, _ in results}) if underlay.node_sample else ""),
         measured=format_groups((port, result[0].value) for (_, _, port), result in results.items() if result),
         violations=[
             Finding(
@@ -299,12 +204,49 @@ def _judge_port_probes(
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *extra_gaps,
+            *port_plan.gaps,
+            *_reflector_gaps(plan, border_nodes),
             *_pair_gaps(undecided, inventory, "a connection attempt"),
             *(gap_findings(underlay.gaps) if not underlay.port_probes else ()),
         ],
-        warnings=[f"{refused} of the connections were refused: unfiltered port, but no listener"] if refused else (),
+        warnings=port_plan.warnings
+        + [f"{refused} of the connections were refused: unfiltered port, but no listener"] * bool(refused),
     )
+
+
+def _bgp_outcomes(
+    configuration: MeshConfiguration, routing: Routing, underlay: Underlay, border_nodes: Collection[NodeKey]
+) -> Callable[[UnderlayPortProbe], ProbeOutcome]:
+    """Return a function that corrects the outcome of a probe between BGP peers for TCP MD5 (RFC 2385).
+
+    The kernel drops the probe's unsigned SYN if it comes from a peer's address. Probes from non-peers decide then.
+    Session state is the last resort, because an established connection can outlive a rule.
+    """
+    md5_regions = {peering.region for peering in configuration.peerings if peering.authenticated}
+    established = {(each.region, each.node, each.peer_address) for each in routing.sessions if each.established}
+    non_peer_outcomes: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
+    for probe in underlay.port_probes:
+        if probe.role is PortRole.BGP and (probe.source.region, probe.source.node) not in border_nodes:
+            non_peer_outcomes[probe.source.region, probe.target.address].append(probe.outcome)
+
+    def correct(probe: UnderlayPortProbe) -> ProbeOutcome:
+        source, target, outcome = probe.source, probe.target, probe.outcome
+        if outcome is ProbeOutcome.DROPPED and configuration.gaps:
+            return ProbeOutcome.INCONCLUSIVE  # the session may use TCP MD5
+        if outcome is not ProbeOutcome.DROPPED or not md5_regions & {source.region, target.region}:
+            return outcome
+        if others := non_peer_outcomes[source.region, target.address]:
+            return ProbeOutcome.OPEN if UNFILTERED & set(others) else outcome
+        session = (source.region, source.node, target.address), (target.region, target.node, source.address)
+        return ProbeOutcome.OPEN if established & set(session) else ProbeOutcome.INCONCLUSIVE
+
+    return correct
+
+
+def _reflector_gaps(plan: Plan, border_nodes: Iterable[NodeKey]) -> list[Finding]:
+    if plan.cni is not Cni.CALICO_BGP or plan.bgp is BgpTopology.NONE:
+        return []
+    return missing_region_gaps(plan, (region for region, _ in border_nodes), "a route reflector")
 
 
 PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
@@ -504,82 +446,6 @@ def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> 
         yield BRIDGE_FILTER, "1, or br_netfilter not loaded", bridge.value
     if bridge is not None and bridge.persistence_known and bridge.persistent not in (None, "1"):
         yield BRIDGE_FILTER, "1 after a reboot", f"set to {bridge.persistent} at boot"
-
-
-@requirement("NET-UNDR-019")
-def test_nodes_have_capacity_for_database(plan: Plan, inventory: Inventory) -> Verdict:
-    """Verify that every schedulable node has allocatable capacity for a database pod (NET-UNDR-019)."""
-    expected = (
-        "every schedulable node of the database's node pools has enough unrequested CPU and memory for a database pod"
-    )
-    database = plan.database
-    if database is None or (database.cpu is None and database.memory is None):
-        return not_tested(expected, "needs database.cpu or database.memory", opt_in=True)
-    pods_by_node: defaultdict[NodeKey, list[Pod]] = defaultdict(list)
-    for pod in inventory.pods:
-        if pod.node and PROBE_LABEL not in pod.labels and not _is_database(pod, database):
-            pods_by_node[pod.region, pod.node].append(pod)
-    violations: list[tuple[NodeKey, tuple[str, str]]] = []
-    gaps = gap_findings(inventory.gaps)
-    free_cpu, free_memory = [], []
-    for node in _database_nodes(planned_nodes(plan, inventory), inventory, database):
-        if node.cpu is None or node.memory is None:
-            gaps.append(node_gap(node, "its allocatable resources", inventory.gaps))
-            continue
-        pods = pods_by_node[node.region, node.name]
-        cpu, memory = node.cpu - sum(pod.cpu for pod in pods), node.memory - sum(pod.memory for pod in pods)
-        free_cpu.append(cpu)
-        free_memory.append(memory)
-        if (shortage := _shortage(database, cpu, memory)) is not None:
-            violations.append(((node.region, node.name), shortage))
-    return conclude(
-        expected=expected,
-        examined=len(free_cpu),
-        what="schedulable nodes",
-        measured=f"at least {min(free_cpu, default=0)}m CPU and {min(free_memory, default=0) // 2**20} MiB free",
-        violations=[
-            Finding(
-                describe_nodes(nodes, inventory),
-                required,
-                available,
-                "the nodes are too small for the database's resource requests, so its pods stay Pending",
-            )
-            for nodes, group in group_by_location(violations)
-            for required, available in group
-        ],
-        gaps=gaps,
-    )
-
-
-def _database_nodes(nodes: Sequence[Node], inventory: Inventory, database: DatabasePlan) -> Iterator[Node]:
-    """Yield the schedulable nodes or, where the database runs in labeled node pools, only the nodes of those pools."""
-    hosts = {(pod.region, pod.node) for pod in inventory.pods if _is_database(pod, database)}
-    pools: defaultdict[str, set[str]] = defaultdict(set)
-    for node in nodes:
-        if (node.region, node.name) in hosts:
-            pools[node.region].add(_node_pool(node))
-    for node in nodes:
-        pool, used = _node_pool(node), pools[node.region]
-        tolerated = pool and (node.region, node.name) in hosts  # dedicated pools have a taint
-        if tolerated or (node.schedulable and (pool in used or not used)):
-            yield node
-
-
-def _node_pool(node: Node) -> str:
-    return next(filter(None, map(node.label, NODE_POOL_LABELS)), "")
-
-
-def _is_database(pod: Pod, database: DatabasePlan) -> bool:
-    return pod.namespace == database.namespace(pod.region) and pod.name.startswith(f"{database.service}-")
-
-
-def _shortage(database: DatabasePlan, cpu: int, memory: int) -> tuple[str, str] | None:
-    """Return (expected, observed) if the available millicores or bytes are insufficient."""
-    if database.cpu is not None and cpu < database.cpu:
-        return f"{database.cpu}m CPU available", f"{max(0, cpu)}m CPU available"
-    if database.memory is not None and memory < database.memory:
-        return f"{database.memory // MEBIBYTE} MiB available", f"{max(0, memory) // MEBIBYTE} MiB available"
-    return None
 
 
 @requirement("NET-UNDR-020")

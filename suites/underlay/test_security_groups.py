@@ -10,7 +10,7 @@ from ipaddress import IPv4Network
 
 from meshproof import requirement
 from meshproof.analysis.routing.expected import natively_routed_cidrs
-from meshproof.analysis.underlay.ports import PORTS, plan_port_probes, skip_mesh_ports
+from meshproof.analysis.underlay.ports import PORTS, plan_port_probes, skip_port_checks
 from meshproof.analysis.underlay.security_groups.evaluation import (
     AZURE_PLATFORM_CIDR,
     ECHO_REQUEST,
@@ -44,8 +44,6 @@ from meshproof.model.plan import Encapsulation, Plan
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 
 ADMIN_PORTS = {"SSH": PORTS[PortRole.SSH], "the Kubernetes API": PORTS[PortRole.API_SERVER]}
-CLUSTER_PORT_ROLES = (PortRole.KUBELET, PortRole.API_SERVER, PortRole.ETCD, PortRole.TYPHA, PortRole.HEALTH)
-"""Ports required within a cluster, in addition to BGP."""
 
 
 @requirement("NET-UNDR-006", needs=["cloud-network"], supplementary=True)
@@ -54,13 +52,6 @@ def test_security_groups_allow_ping(plan: Plan, node_networks: CloudNetworks) ->
     return _judge_ingress(
         plan, node_networks, icmp_ingress(plan, "ping", ECHO_REQUEST), "pings from the nodes of other regions"
     )
-
-
-@requirement("NET-UNDR-009", needs=["cloud-network"], supplementary=True)
-def test_security_groups_allow_bgp(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
-    """Verify that security groups allow BGP from remote node CIDRs (NET-UNDR-009)."""
-    required = port_ingress(plan, plan_port_probes(plan, inventory), [PortRole.BGP], cross_region=True)
-    return _judge_ingress(plan, node_networks, required, "BGP from the other regions", inventory)
 
 
 @requirement("NET-UNDR-010", needs=["cloud-network"], supplementary=True)
@@ -76,41 +67,21 @@ def test_security_groups_allow_tunnel(plan: Plan, node_networks: CloudNetworks) 
 
 
 @requirement("NET-UNDR-011", needs=["cloud-network"], supplementary=True)
-def test_security_groups_allow_mesh_control_plane(
+def test_security_groups_allow_required_ports(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks
 ) -> Verdict:
-    """Verify that security groups allow remote nodes to reach the mesh control plane (NET-UNDR-011)."""
-    traffic = "connections to the mesh control plane from other regions"
-    port_plan = plan_port_probes(plan, inventory)
-    if skipped := skip_mesh_ports(plan, port_plan):
+    """Verify that security groups allow the ports that nodes need, in and between clusters (NET-UNDR-011)."""
+    if skipped := skip_port_checks(plan):
         return skipped
-    required = port_ingress(plan, port_plan, [PortRole.MESH_CONTROL_PLANE], cross_region=True)
-    if (
-        any(each.via_load_balancer for each in port_plan.connections)
-        and not required
-        and not port_plan.unexposed_regions
-    ):
-        return not_tested(
-            f"security groups allow {traffic}", "needs a NodePort: the Service has only load balancers", opt_in=True
-        )
-    return _judge_ingress(plan, node_networks, required, traffic, inventory, port_plan.gaps)
-
-
-@requirement("NET-UNDR-018", needs=["cloud-network"], supplementary=True)
-def test_security_groups_allow_intra_cluster_ports(
-    plan: Plan, inventory: Inventory, node_networks: CloudNetworks
-) -> Verdict:
-    """Verify that security groups allow Kubernetes and CNI ports within each cluster (NET-UNDR-018)."""
-    if all(region.node_counts[-1] < 2 for region in plan.regions):
-        return not_applicable("ports are open between the nodes of a cluster", "every cluster has only one node")
-    required = port_ingress(plan, plan_port_probes(plan, inventory), CLUSTER_PORT_ROLES, cross_region=False)
-    return _judge_ingress(
-        plan,
-        node_networks,
-        [*required, *local_bgp_ingress(plan)] if required else [],
-        "Kubernetes and CNI ports within each cluster",
-        inventory,
-    )
+    traffic = "the ports of Kubernetes, the CNI and the mesh control plane between nodes"
+    port_plan = plan_port_probes(plan, inventory)
+    local = port_ingress(plan, port_plan, cross_region=False)
+    required = [*port_ingress(plan, port_plan, cross_region=True), *local, *(local_bgp_ingress(plan) if local else ())]
+    gaps = [*gap_findings(inventory.gaps), *port_plan.gaps]
+    if port_plan.connections and not required and not gaps:
+        reason = "needs a NodePort: the Service has only load balancers"
+        return not_tested(f"security groups allow {traffic}", reason, opt_in=True)
+    return _judge_ingress(plan, node_networks, required, traffic, gaps)
 
 
 @requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True)
@@ -128,7 +99,6 @@ def _judge_ingress(
     networks: CloudNetworks,
     required: Sequence[RequiredIngress],
     traffic: str,
-    inventory: Inventory | None = None,
     extra_gaps: Sequence[Finding] = (),
 ) -> Verdict:
     attachments, gaps = group_attachments(plan, networks)
@@ -147,7 +117,7 @@ def _judge_ingress(
         what="required ingress flows",
         measured=format_values((each.rule.name for each in decisions if each.rule), "allowed by"),
         violations=blocked_flows(attachments, required),
-        gaps=[*gaps, *gap_findings(inventory.gaps if inventory else ()), *extra_gaps],
+        gaps=[*gaps, *extra_gaps],
         remedy="add a security group rule that allows the denied sources, protocol and ports",
     )
 

@@ -38,7 +38,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps
-from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import Plan, RegionPlan
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
@@ -171,7 +171,7 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
             + " end)"
         )
         expected_end = f"an active connection to {format_list(other.node_cidrs)}"
-        findings.add(subject, expected_end, _connection_problems(node_networks, region, other, list(routes)))
+        findings.add(subject, expected_end, _connection_problems(plan, node_networks, region, other, list(routes)))
     known = {region.name for region in plan.regions}
     return conclude(
         expected=expected,
@@ -189,7 +189,7 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
 
 
 def _connection_problems(
-    networks: CloudNetworks, region: RegionPlan, other: RegionPlan, routes: list[CloudRoute]
+    plan: Plan, networks: CloudNetworks, region: RegionPlan, other: RegionPlan, routes: list[CloudRoute]
 ) -> Iterator[PathProblem]:
     """Examine the peering of two VPCs or, if none is active, the gateways that the routes use instead."""
     ends = [end for end in networks.peerings if (end.region, end.peer_region) == (region.name, other.name)]
@@ -198,6 +198,12 @@ def _connection_problems(
         for end in active:
             if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
                 yield PathProblem(f"{end.name} connects to {end.peer_network}")
+            options = {"allowVirtualNetworkAccess": end.allows_traffic, "allowForwardedTraffic": end.allows_forwarded}
+            for option, allowed in options.items():
+                if allowed is False:
+                    yield PathProblem(f"{option} is off on {end.name}")
+                elif allowed is None and plan.underlay.cloud == "azure":
+                    yield PathProblem(f"{option} of {end.name} is not in the cloud facts", unknown=True)
     elif indirect := [route for route in routes if route.target in gateways]:
         for route in indirect:
             yield from attachment_problems(networks, region.name, route)
@@ -276,37 +282,6 @@ def _blackhole_routes(plan: Plan, region: RegionPlan, table: RouteTable) -> Iter
                 describe_route(route),
                 "the route's target was deleted",
             )
-
-
-@requirement("NET-UNDR-005")
-def test_peerings_allow_traffic(plan: Plan, networks: CloudNetworks) -> Verdict:
-    """Verify that every VNet peering allows direct and forwarded traffic (NET-UNDR-005)."""
-    known = {region.name for region in plan.regions}
-    ends = [end for end in networks.peerings if end.region in known and end.peer_region in known]
-    violations: list[Finding] = []
-    gaps = gap_findings(networks.gaps, "peerings") + missing_region_gaps(
-        plan, _observed_regions(networks), "its peerings"
-    )
-    for end in ends:
-        subject = f"peering {end.name} of " + RegionRef(end.region) + f" with {end.peer_region}"
-        for allowed, traffic, option in (
-            (end.allows_traffic, "traffic", "allowVirtualNetworkAccess"),
-            (end.allows_forwarded, "forwarded traffic", "allowForwardedTraffic"),
-        ):
-            if allowed is None:
-                gaps.append(Finding(subject, f"the value of {option}", "not in the cloud facts"))
-            elif not allowed:
-                violations.append(Finding(subject, f"{traffic} allowed", f"{option} is off"))
-    return conclude(
-        expected="every peering allows direct and forwarded traffic",
-        examined=len(ends),
-        what="peering ends",
-        measured=format_values(
-            (end.name for end in ends if end.allows_traffic and end.allows_forwarded), "both allowed by"
-        ),
-        violations=violations,
-        gaps=gaps,
-    )
 
 
 @requirement("NET-UNDR-016")

@@ -90,7 +90,7 @@ def test_small_node_counts_only_in_the_databases_pool(pool, host, outcome):
     )
     pod = facts.Pod("r1", "r1", "cockroachdb-0", host, None, False, "Running", True)
     plan = replace(managed.plan_for("gke"), database=DatabasePlan(cpu=4000))
-    assert judge("NET-UNDR-019", plan, SimpleNamespace(inventory=facts.Inventory(nodes, (pod,), ())))[0] == outcome
+    assert judge("DB-FORM-017", plan, SimpleNamespace(inventory=facts.Inventory(nodes, (pod,), ())))[0] == outcome
 
 
 def test_excluded_node_must_not_run_the_database():

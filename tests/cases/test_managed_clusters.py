@@ -198,7 +198,7 @@ def test_ssh_is_required_only_if_planned(ports, outcome):
 
 def test_blocked_probes_are_not_tested():
     fleet = Fleet(plan_for("eks", underlay={"probe_traffic": False}), "attach", (), frozenset())
-    assert load_catalogue().get("NET-POD-001").skip_verdict(fleet).observed == "needs underlay.probe_traffic"
+    assert load_catalogue().get("NET-POD-002").skip_verdict(fleet).observed == "needs underlay.probe_traffic"
     assert load_catalogue().get("NET-POD-006").skip_verdict(fleet) is None
 
 

@@ -115,9 +115,9 @@ def test_aws_isolation(design, tmp_path):
     }
     with on_aws(design | {"scope": {"exclude": ["NET-UNDR-008"]}}, file) as ec2:
         workloads.install(FOLDER)
-        selected = (f"--requirement={each}" for each in ("NET-ADDR", "NET-UNDR", "NET-POD-003", "DB-SURV-002"))
+        selected = (f"--requirement={each}" for each in ("NET-ADDR", "NET-UNDR", "NET-POD-002", "DB-SURV-002"))
         met = verify(file, "-n2", "--allow-disruption=e2e", *selected)
-        assert {"NET-UNDR-004", "NET-UNDR-012", "NET-POD-003", "DB-SURV-002"} <= met
+        assert {"NET-UNDR-004", "NET-UNDR-012", "NET-POD-002", "DB-SURV-002"} <= met
         assert any(change.endswith("CreateNetworkAclEntry") for change in ec2.changes)
         assert not any(ec2.denied(region) for region in ec2.regions)
 
@@ -127,7 +127,7 @@ def test_aws_power(design, tmp_path):
     with on_aws(design | {"database": None, "policy": None}, file) as ec2:
         assert python("-c", STOP_REGION_AND_CRASH, file) == -signal.SIGKILL
         assert not succeeds("us-east-2-node-1", "true")
-        assert "NET-POD-003" in verify(file, "--requirement=NET-POD-003")  # heals first
+        assert "NET-POD-002" in verify(file, "--requirement=NET-POD-002")  # heals first
         assert not ec2.stopped()
 
 
@@ -150,6 +150,6 @@ def test_ssh(design, tmp_path):
     assert python("-m", "meshproof", "down", file) == 0
     assert succeeds(last.name, "rmdir /var/lib/etcd/member")
 
-    assert "NET-POD-003" in verify(file, "--requirement=NET-POD-003")  # provisions, verifies and tears down
+    assert "NET-POD-002" in verify(file, "--requirement=NET-POD-002")  # provisions, verifies and tears down
     traces = ("/var/lib/meshproof", "/etc/kubernetes/kubelet.conf", "/var/lib/kubelet/pods", "/var/lib/etcd/member")
     assert [(name, path) for name in NODES for path in traces if succeeds(name, f"test -e {path}")] == []

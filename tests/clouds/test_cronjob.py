@@ -126,9 +126,9 @@ def site(shared_lab, tmp_path):
 def test_two_nights(site):
     code, first = site.night("first")
     assert (code, first.drift) == (0, None)
-    assert first.requirement("NET-POD-001").verdict == "met"
+    assert first.requirement("NET-POD-002").verdict == "met"
 
-    waiver = {"requirement": "NET-POD-001", "object": "a", "reason": "b", "owner": "c", "expiry": "2020-01-01"}
+    waiver = {"requirement": "NET-POD-002", "object": "a", "reason": "b", "owner": "c", "expiry": "2020-01-01"}
     config = json.loads(site.kubectl(f"-n {NAMESPACE} get configmap environment -o json"))
     config["data"]["prod.yaml"] = yaml.safe_dump(yaml.safe_load(config["data"]["prod.yaml"]) | {"waivers": [waiver]})
     site.kubectl("replace -f-", stdin=json.dumps(config).encode())

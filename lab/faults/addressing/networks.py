@@ -18,11 +18,11 @@ from meshproof.model.layer import Layer
 
 _NODE_ABSENT = (
     MESH_PATHS
-    | ids("NET-UNDR", 6, 7, 10, 11, 14, 17, 18, 19, 20)
-    | ids("NET-ROUTE", 2, 4, 5, 6, 8, 9, 10, 11, 12, 14, 15, 16, 18, 19, 20)
-    | ids("NET-MTU", 5, 6, 7, 8, 9, 11)
+    | ids("NET-UNDR", 6, 7, 10, 11, 14, 17, 20)
+    | ids("NET-ROUTE", 2, 4, 5, 6, 8, 11, 14, 15, 16, 18, 19, 20)
+    | ids("NET-MTU", 4, 6, 8, 9)
     | ids("NET-POD", 6, 9, 21)
-    | ids("MESH-CP", 1, 2, 12, 14, 15, 16, 17)
+    | ids("MESH-CP", 1, 2, 12, 14, 15, 17)
     | {"NET-ADDR-013"}
 )
 """Affected by a Node object that has no machine, and so neither a probe pod nor a CNI agent."""

@@ -17,10 +17,10 @@ from meshproof.lab.calico.control_plane import (
 from meshproof.lab.calico.federated_services import SELECTOR
 from meshproof.lab.calico.resources import empty_block
 from meshproof.lab.calico.seed import CALICO_VERSION
-from meshproof.lab.faults.expectations import BGP_DOWN, FEDERATION_DOWN
+from meshproof.lab.faults.expectations import FEDERATION_DOWN
 from meshproof.lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch
 from meshproof.lab.faults.steps.calico import CALICO
-from meshproof.lab.faults.steps.calico.bird import EditBirdConfig, bird_shows, disable_session, session_is_down
+from meshproof.lab.faults.steps.calico.bird import EditBirdConfig, bird_shows
 from meshproof.lab.faults.steps.node import cannot_connect, drop_on_node, run_in_node
 from meshproof.lab.faults.steps.objects import EditSecret, SecretData, create_service, set_image_tag
 from meshproof.lab.faults.steps.untrusted_ca import untrusted_ca_pem
@@ -49,7 +49,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         ),
         follows=frozenset({"MESH-CP-018"}),
     )
-    worker, remote_server, remote_worker = first.nodes[-1], second.nodes[0], second.nodes[-1]
+    worker, remote_server = first.nodes[-1], second.nodes[0]
     block = list(second.plan.pod_cidr.subnets(new_prefix=second.plan.block_size))[50]
     yield Fault(
         name="block-of-another-cluster",
@@ -57,7 +57,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.RIB,
         requirement="MESH-CP-003",
         steps=(Create(second.name, f"{CALICO}/ipamblocks", empty_block(worker.name, block)),),
-        follows=frozenset({"NET-ROUTE-008", "NET-ROUTE-009", "NET-ROUTE-021"}),
+        follows=frozenset({"NET-ROUTE-008", "NET-ROUTE-021"}),
     )
     yield Fault(
         name="api-server-blocked-from-one-node",
@@ -83,15 +83,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         confirm=_typha_runs(second, old),
         follows=FEDERATION_DOWN | {"MESH-CP-001"},
     )
-    yield Fault(
-        name="remote-worker-session-down",
-        summary=f"{remote_worker.name} has disabled its BGP session to the route reflector",
-        layer=Layer.SESSION,
-        requirement="MESH-CP-015",
-        steps=(disable_session(remote_worker, remote_server),),
-        confirm=session_is_down(remote_server, remote_worker),
-        follows=BGP_DOWN | {"NET-ROUTE-005"},
-    )
     stray = first.plan.node_cidr[99]
     session = (
         f"local as {first.plan.as_number}; neighbor {stray} as 65001; multihop; ipv4 {{ import none; export none; }};"
@@ -100,10 +91,9 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         name="undeclared-peer",
         summary=f"{worker.name} has a manually configured BGP peer, {stray}",
         layer=Layer.SESSION,
-        requirement="MESH-CP-016",
+        requirement="MESH-CP-015",
         steps=(EditBirdConfig(worker, append=f"protocol bgp undeclared {{ {session} }}"),),
         confirm=bird_shows(worker, "protocols", "undeclared"),
-        follows=frozenset({"MESH-CP-015"}),
     )
     yield Fault(
         name="federated-service-without-backends",
@@ -131,7 +121,7 @@ def _federation_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
     for name, requirement, entry, key, value, description in (
         ("token-revoked", "MESH-CP-002", "user", "token", "revoked", "a revoked token"),
         ("wrong-ca", "MESH-CP-006", "cluster", "certificate-authority-data", untrusted, "the wrong CA"),
-        ("token-missing", "MESH-CP-009", "user", "token", None, "no token"),
+        ("token-missing", "MESH-CP-008", "user", "token", None, "no token"),
     ):
         yield Fault(
             name=f"federation-{name}",
@@ -153,7 +143,7 @@ def _federation_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
         layer=Layer.CONTROL,
         requirement="MESH-CP-008",
         steps=(Delete(region.name, f"{CALICO}/remoteclusterconfigurations/{remote_cluster_name(remote.name)}"),),
-        follows=FEDERATION_DOWN | {"MESH-CP-006", "MESH-CP-009", "MESH-CP-012"},
+        follows=FEDERATION_DOWN | {"MESH-CP-006", "MESH-CP-008", "MESH-CP-012"},
     )
 
 

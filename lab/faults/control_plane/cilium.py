@@ -94,7 +94,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.ENCAPSULATION,
         requirement="MESH-CP-014",
         steps=(reconfigure_agents(second, "tunnel-protocol", "geneve"),),
-        follows=REMOTE_STATE_LOST | {"NET-ROUTE-010", "NET-POD-006", "NET-ROUTE-009", "NET-MTU-006"},
+        follows=REMOTE_STATE_LOST | {"NET-ROUTE-008", "NET-POD-006", "NET-MTU-006"},
     )
     yield Fault(
         name="health-port-blocked",
@@ -105,7 +105,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
             NftFilter(node_location(unhealthy), chain("input", "tcp dport 4240 drop; icmp type echo-request drop")),
         ),
         confirm=pings(node, unhealthy.address, succeeds=False),
-        follows=frozenset({"NET-POD-012", "NET-UNDR-006", "NET-UNDR-018"}),
+        follows=frozenset({"NET-POD-012", "NET-UNDR-006", "NET-UNDR-011"}),
     )
     yield Fault(
         name="global-service-of-one-cluster",
@@ -197,7 +197,7 @@ def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
         name="ca-not-shared",
         summary=f"{region.name} trusts only a CA that the other clusters do not share",
         layer=Layer.CONTROL,
-        requirement="MESH-CP-007",
+        requirement="MESH-CP-006",
         steps=(EditSecret(region.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda *_: {"ca.crt": untrusted_ca_pem()}),),
         follows=_KVSTORE_DOWN,
     )
@@ -213,7 +213,7 @@ def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
         name="client-key-missing",
         summary=f"{region.name} has a client certificate for remote kvstores but no private key",
         layer=Layer.CONTROL,
-        requirement="MESH-CP-009",
+        requirement="MESH-CP-008",
         steps=(EditSecret(region.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda *_: {"tls.key": b""}),),
         follows=_KVSTORE_DOWN,
     )

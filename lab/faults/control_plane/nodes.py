@@ -22,7 +22,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.CONTROL,
         requirement="MESH-CP-017",
         steps=(add_link(node, "flannel.1", "type vxlan id 1 dev eth0 dstport 8471"),),
-        follows=frozenset({"NET-MTU-011"}),
     )
     # Typha runs on that node. Security groups drop its health port between nodes, and a timeout is not a refusal.
     servers, port = ((node,), TYPHA_HEALTH_PORT) if lab.cni is Cni.CALICO_BGP else (region.nodes, region.kvstore_port)

@@ -1,6 +1,6 @@
 """Database membership, replication and connectivity faults (DB-FORM).
 
-They target the lab's PostgreSQL stand-in, which lacks CockroachDB's ranges, zone configurations and `init`.
+They target the lab's PostgreSQL stand-in, which lacks CockroachDB's ranges and zone configurations.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "DB-FORM-004",
         Patch(third.name, stateful_set_path(plan, third), {"spec": {"replicas": 0}}),
         confirm=lambda control: control.get(third.name, pod_path(plan, third.name)) is None,
-        follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7, 8, 9),
+        follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7, 9),
     )
     yield database_fault(
         "database-advertised-name-unresolvable",
@@ -115,7 +115,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     yield database_fault(
         "database-console-plaintext",
         f"the database console in {second.name} serves plain HTTP to its own region",
-        "DB-FORM-019",
+        "DB-FORM-004",
         *serve_plaintext_console(plan, second, [second]),
         follows=FORMATION_QUERIES | SQL_WRITES | {"SEC-TLS-002"},
     )

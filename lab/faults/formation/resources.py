@@ -1,4 +1,4 @@
-"""Faults in the database's Kubernetes resources (DB-FORM): images, storage, capacity, PDBs and RBAC."""
+"""Faults in the database's Kubernetes resources (DB-FORM): images, placement, capacity and PDBs."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.lab.cluster.manifests import DEFAULT_CLASS, STORAGE_CLASS
 from meshproof.lab.faults.expectations import DATABASE_POD_DOWN, TLS_PROBES, ids
-from meshproof.lab.faults.model import Control, Create, Delete, Fault, Patch
+from meshproof.lab.faults.model import Control, Delete, Fault, Patch
 from meshproof.lab.faults.steps.database import NO_ROLLOUT, database_fault, stateful_set_path
 from meshproof.lab.faults.steps.database_client import pod_path
 from meshproof.lab.faults.steps.objects import EditObject, FillCpu, RestartPod, all_of
@@ -19,7 +18,7 @@ from meshproof.model.layer import Layer
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults."""
-    first, second, _ = lab.regions
+    second = lab.regions[1]
     plan = database_of(lab.plan)
     namespace, stateful_set, pod = (
         plan.namespace(second.name),
@@ -38,22 +37,8 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "DB-FORM-015",
         CreateColocatedPod(second.name, pod, f"{plan.service}-1"),
         # The extra pod has no DNS record and no listener.
-        follows=TLS_PROBES | {"DB-FORM-020", "NET-DNS-008", "NET-DNS-019"},
+        follows=TLS_PROBES | {"DB-FORM-020", "NET-DNS-006", "NET-DNS-007"},
         layer=Layer.HYGIENE,
-    )
-    claim = f"/api/v1/namespaces/{namespace}/persistentvolumeclaims/datadir-{plan.service}-0"
-    yield database_fault(
-        "database-volume-too-small",
-        f"the database volume in {second.name} has 1% of the planned capacity",
-        "DB-FORM-016",
-        Patch(second.name, f"{claim}/status", {"status": {"capacity": {"storage": "10Mi"}}}),
-    )
-    storage_class = f"/apis/storage.k8s.io/v1/storageclasses/{STORAGE_CLASS}"
-    yield database_fault(
-        "database-no-default-class",
-        f"{first.name} has no default StorageClass",
-        "DB-FORM-016",
-        Patch(first.name, storage_class, {"metadata": {"annotations": {DEFAULT_CLASS: "false"}}}),
     )
     fills = [FillCpu(node) for node in second.nodes]
     yield database_fault(
@@ -64,8 +49,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         RestartPod(second.name, pod),
         *fills,
         confirm=all_of(*(fill.is_active for fill in fills)),
-        follows=DATABASE_POD_DOWN | ids("NET-DNS", 7, 8) | ids("NET-POD", 22, 23) | {"NET-UNDR-019", "SEC-TLS-003"},
-        layer=Layer.UNDERLAY,
+        follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7) | ids("NET-POD", 22, 23) | {"SEC-TLS-003"},
     )
     budget = f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets/{plan.service}-budget"
     other_pods = {"selector": {"matchLabels": {"app": "cockroach"}}}
@@ -80,23 +64,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     ):
         summary = f"the PodDisruptionBudget of the database in {second.name} {description}"
         yield database_fault(f"database-pdb-{name}", summary, "DB-FORM-020", step, layer=Layer.HYGIENE)
-    yield database_fault(
-        "database-namespace-in-wrong-cluster",
-        f"the namespace {namespace} also exists in {first.name}",
-        "DB-FORM-021",
-        Create(
-            first.name, "/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}}
-        ),
-    )
-    binding = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/rolebindings/{plan.service_account}"
-    subject = {"kind": "ServiceAccount", "name": plan.service_account, "namespace": "default"}
-    yield database_fault(
-        "database-binding-wrong-namespace",
-        f"the RoleBinding of the database in {second.name} names the namespace default, as the upstream manifests do",
-        "DB-FORM-023",
-        Patch(second.name, binding, {"subjects": [subject]}),
-        layer=Layer.HYGIENE,
-    )
 
 
 def _change_image(stateful_set: dict[str, Any]) -> dict[str, Any]:

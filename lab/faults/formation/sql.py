@@ -41,10 +41,10 @@ def _writes_refused() -> Fault:
     return database_fault(
         "database-writes-refused",
         "the database is read-only",
-        "DB-FORM-012",
+        "DB-FORM-011",
         RunSql("", (f"ALTER SYSTEM SET {setting} = on", RELOAD), (f"ALTER SYSTEM RESET {setting}", RELOAD)),
         confirm=query_returns(f"SHOW {setting}", "on"),
-        follows=frozenset({"DB-FORM-011"}) | SQL_WRITES,
+        follows=SQL_WRITES,
     )
 
 

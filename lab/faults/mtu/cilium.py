@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.datapath import MTU_SETTING, ROUTE_MTU, VXLAN_OVERHEAD
-from meshproof.lab.faults.model import Confirm, Fault, Patch, Step
+from meshproof.lab.faults.model import Confirm, Fault, Step
 from meshproof.lab.faults.mtu import path_mtu
 from meshproof.lab.faults.mtu.path_mtu import LOW_MTU, LOW_TUNNEL_MTU
-from meshproof.lab.faults.steps.cilium import CONFIG
 from meshproof.lab.faults.steps.cilium.components import (
     SetTunnelMapEntry,
     reconfigure_agents,
     tunnel_map_has,
     tunnel_route,
 )
-from meshproof.lab.faults.steps.node import add_link
 from meshproof.lab.faults.steps.tun_relay import TunRelay
 from meshproof.lab.faults.steps.tunnel import tunnel_of
 from meshproof.lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
@@ -58,20 +56,4 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-MTU-006",
         steps=(reconfigure_agents(third, "tunnel-protocol", "geneve"),),
         follows=frozenset({"MESH-CP-014"}),
-    )
-    yield Fault(
-        name="ipip-on-azure",
-        summary=f"{second.name} is configured for IP-in-IP, which Azure drops",
-        layer=Layer.ENCAPSULATION,
-        requirement="NET-MTU-007",
-        steps=(Patch(second.name, CONFIG, {"data": {"tunnel-protocol": "ipip"}}),),
-        follows=frozenset({"NET-MTU-006"}),
-    )
-    yield Fault(
-        name="flannel-left-behind",
-        summary=f"{first.nodes[-1].name} still has the bridge of Flannel",
-        layer=Layer.CONTROL,
-        requirement="NET-MTU-011",
-        steps=(add_link(first.nodes[-1], "cni0", "type bridge"),),
-        follows=frozenset({"MESH-CP-017"}),
     )

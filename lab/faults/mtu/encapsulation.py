@@ -19,7 +19,7 @@ from meshproof.model.facts import SecurityRule
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 
-_TUNNEL_BYPASSED = frozenset({"NET-ROUTE-009", "NET-ROUTE-010", "NET-POD-007", "NET-UNDR-013", "NET-UNDR-016"})
+_TUNNEL_BYPASSED = frozenset({"NET-ROUTE-008", "NET-POD-007", "NET-UNDR-013", "NET-UNDR-016"})
 """Affected by a tunnel bypass: it adds a route, hops and unplanned cloud rules."""
 
 _WRONG_DEVICE = "wrong0"
@@ -30,20 +30,18 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions
     a, b, c = first.nodes[0], second.nodes[0], third.nodes[-1]
     location, calico = node_location(a), lab.cni is Cni.CALICO_BGP
-    for name, requirement, remote, replies, description in (
-        ("not-encapsulated-both-ways", "NET-MTU-005", b, _bypass_tunnel(lab, b, a), "so do the replies"),
-        ("not-encapsulated-one-way", "NET-MTU-004", c, (), "replies use the tunnel"),
-    ):
-        yield Fault(
-            name=name,
-            summary=f"traffic from {a.name} to pods on {remote.name} takes VPC routes unencapsulated; {description}",
-            # Azure's plan lists every NSG rule, so the added rule is a violation at a lower layer.
-            layer=Layer.UNDERLAY if lab.cloud == AZURE else Layer.ENCAPSULATION,
-            requirement=requirement,
-            steps=(*_route_pods_in_vpc(lab, a, remote), *_bypass_tunnel(lab, a, remote), *replies),
-            confirm=prints(location, ("ip", "route", "get", str(remote.block[2])), f"via {first.gateway} "),
-            follows=_TUNNEL_BYPASSED | {"NET-MTU-004", "NET-MTU-005"},
-        )
+    keep_source = source_nat(a, f"ip saddr {a.block} ip daddr {c.block} snat to ip saddr")
+    yield Fault(
+        name="not-encapsulated-one-way",
+        summary=f"traffic from {a.name} to pods on {c.name} takes VPC routes unencapsulated; replies use the tunnel",
+        # Azure's plan lists every NSG rule, so the added rule is a violation at a lower layer.
+        layer=Layer.UNDERLAY if lab.cloud == AZURE else Layer.ENCAPSULATION,
+        requirement="NET-MTU-004",
+        steps=(*_route_pods_in_vpc(lab, a, c), keep_source, *_divert(a, c, f"via {first.gateway}")),
+        confirm=prints(location, ("ip", "route", "get", str(c.block[2])), f"via {first.gateway} "),
+        follows=_TUNNEL_BYPASSED,
+    )
+
     tunnel = tunnel_of(lab)
     ports = (tunnel.port, tunnel.port) if tunnel.port else None
     rule = SecurityRule("tunnel-debug", True, tunnel.protocol, (ANY_SOURCE,), ports=ports, priority=370)
@@ -78,12 +76,6 @@ def _divert(a: LabNode, b: LabNode, next_hop: str) -> tuple[Step, ...]:
         ip_add(node_location(a), "route", f"{b.block} {next_hop} table 99"),
         ip_add(node_location(a), "rule", f"preference 5 to {b.block} lookup 99"),
     )
-
-
-def _bypass_tunnel(lab: LabTopology, a: LabNode, b: LabNode) -> tuple[Step, ...]:
-    """Route traffic from `a` to the pods of `b` through the gateway, without masquerading."""
-    keep_source = source_nat(a, f"ip saddr {a.block} ip daddr {b.block} snat to ip saddr")
-    return (keep_source, *_divert(a, b, f"via {lab.region(a.region).gateway}"))
 
 
 def _route_pods_in_vpc(lab: LabTopology, a: LabNode, b: LabNode) -> Iterator[Step]:

@@ -51,7 +51,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=(*lower_peering_mtu(first, second), *filters),
         confirm=pmtu_is_reduced(first, second),
         # The certificates and responses of remote control planes exceed the PMTU.
-        follows=narrow | (ids("MESH-CP", 6, 18) if calico else ids("MESH-CP", 2, 3, 4, 5, 6, 7, 9, 18)),
+        follows=narrow | (ids("MESH-CP", 6, 18) if calico else ids("MESH-CP", 2, 3, 4, 5, 6, 8, 18)),
     )
     large = "meta l4proto tcp meta length > 1000"
     yield Fault(

@@ -12,12 +12,11 @@ from meshproof.lab.calico.felix import TABLE as FILTER_TABLE
 from meshproof.lab.calico.policy.engine import TABLE
 from meshproof.lab.calico.policy.seed import NAME
 from meshproof.lab.calico.resources import cluster_object
-from meshproof.lab.faults.expectations import CROSS_REGION_FLOWS, DENIALS, FEDERATION_DOWN
+from meshproof.lab.faults.expectations import DENIALS, FEDERATION_DOWN
 from meshproof.lab.faults.model import Create, Delete, Fault, Patch, RunCommand
 from meshproof.lab.faults.policy.enforcement import (
     UNDECLARED_CIDR,
     UNDECLARED_PORT,
-    member_restart_blocked,
     other_pods_isolated,
     policy_fault,
     undeclared_allow_rules,
@@ -114,7 +113,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "NET-POL-003",
         edit_policy(first, ingress=lambda rules: [rules[0] | {"source": {"selector": impossible}}, *rules[1:]]),
         confirm=table_has(first, TABLE, f"gnp/{NAME}/ingress/0", present=False),
-        follows=CROSS_REGION_FLOWS | DENIALS | {"NET-POL-004", "NET-POL-008"},
+        follows=DENIALS | {"NET-POL-004", "NET-POL-005"},
     )
     scraper = {"action": "Allow", **_to_port(_CONSOLE), "source": {"selector": 'app == "prometeus"'}}
     yield policy_fault(
@@ -147,7 +146,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     yield policy_fault(
         "policy-omits-local-region",
         f"the policy of {first.name} allows remote database pods but not local ones",
-        "NET-POL-008",
+        "NET-POL-005",
         edit_policy(first, ingress=remote_only, egress=remote_only),
         follows=DENIALS,
     )
@@ -174,14 +173,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         edit_policy(third, ingress=replace_in_selectors(_CLIENT, 'app == "cockroachdb-clients"')),
         confirm=table_has(third, TABLE, f"gnp/{NAME}/ingress/1", present=False),
         follows=DENIALS | {"NET-POL-004"},
-    )
-    yield policy_fault(
-        "policy-console-blocked-one-way",
-        f"{second.name} denies TCP {_CONSOLE} only from the database pods in {first.name}",
-        "NET-POL-006",
-        deny_port(second, "ingress", first, _CONSOLE),
-        confirm=table_has(second, TABLE, f"tcp dport {_CONSOLE} counter"),
-        follows=DENIALS,
     )
     yield policy_fault(
         "policy-sql-blocked-one-way",
@@ -211,8 +202,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         EditObject(second.name, POLICY, misspell_field),
         confirm=field_is_pruned(second),
     )
-    only_dns = edit_policy(second, egress=lambda rules: rules[:2])
-    yield member_restart_blocked(lab, second, only_dns, table_has(second, TABLE, f"gnp/{NAME}/egress/2", present=False))
     yield Fault(
         name="federation-cannot-read-pods",
         summary=f"the federation ServiceAccount in {second.name} lacks permission to read pods",

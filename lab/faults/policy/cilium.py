@@ -11,7 +11,6 @@ from meshproof.lab.faults.model import Delete, Fault, Patch
 from meshproof.lab.faults.policy.enforcement import (
     UNDECLARED_CIDR,
     UNDECLARED_PORT,
-    member_restart_blocked,
     other_pods_isolated,
     policy_fault,
     undeclared_allow_rules,
@@ -28,7 +27,6 @@ from meshproof.lab.faults.steps.cilium.policy import (
     edit_policy,
     excluding,
     including,
-    keep_only_dns,
     misspell_field,
     peer_is_unknown,
     remove_cluster_label,
@@ -48,7 +46,7 @@ from meshproof.lab.topology import LabTopology
 
 _STRAY_PORT = "26258"
 
-_DATABASE_ISOLATED = ids("DB-FORM", 1, 2, 4, 10, 11, 12, 14, 18, 19, 22) | {"DB-SURV-012", "NET-POL-010", "NET-POL-021"}
+_DATABASE_ISOLATED = ids("DB-FORM", 1, 2, 4, 10, 11, 14, 18, 22) | {"DB-SURV-012"}
 """Affected when database pods cannot reach their peers, the DCS or DNS."""
 
 
@@ -101,7 +99,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
             ingress=excluding(FROM_DATABASE, "geography", *(region.name for region in lab.regions)),
         ),
         confirm=ruleset_lacks(first, rule_comment("ingress", FROM_DATABASE)),
-        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-005", "NET-POL-006", "NET-POL-008"},
+        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-005"},
     )
     yield policy_fault(
         "policy-missing-in-a-cluster",
@@ -128,8 +126,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     )
     quarantine = deny_port(second, _UNLABELLED_PODS, first, 8080, ingress=[{"fromEntities": ["all"]}])
     yield other_pods_isolated(second, first, quarantine)
-    only_dns = edit_policy(second, egress=keep_only_dns)
-    yield member_restart_blocked(lab, second, only_dns, ruleset_lacks(second, "dport 2379"))
     yield policy_fault(
         "policy-only-audited",
         f"agents in {second.name} run in policy audit mode",
@@ -152,20 +148,17 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "NET-POL-013",  # egress rules for local peers then match peers in every cluster
         edit_policy(second, ingress=remove_cluster_label, egress=remove_cluster_label),
     )
-    for scope, key, requirement in (
-        ("cluster", CLUSTER_KEY, "NET-POL-019"),
-        ("namespace", NAMESPACE_KEY, "NET-POL-020"),
-    ):
+    for scope, key in (("cluster", CLUSTER_KEY), ("namespace", NAMESPACE_KEY)):
         yield policy_fault(
             f"policy-peer-{scope}-unknown",
             f"a peer selector in {first.name} lists a {scope} that does not exist",
-            requirement,
+            "NET-POL-019",
             edit_policy(first, ingress=including(FROM_DATABASE, key, "retired")),
         )
     yield policy_fault(
         "policy-omits-local-region",
         f"the policy of {first.name} allows remote database pods but not local ones",
-        "NET-POL-008",
+        "NET-POL-005",
         edit_policy(first, ingress=excluding(FROM_DATABASE, "geography", first.name)),
         follows=_DATABASE_ISOLATED | DENIALS,
     )
@@ -191,15 +184,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "NET-POL-005",
         edit_policy(first, egress=without_port(TO_DATABASE, 26257)),
         confirm=rule_has(first, "egress", TO_DATABASE, "26257", present=False),
-        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-008"},
-    )
-    yield policy_fault(
-        "policy-blocks-console-one-way",
-        f"database pods in {second.name} deny port 8080 from other database pods",
-        "NET-POL-006",
-        edit_policy(second, ingress=without_port(FROM_DATABASE, 8080)),
-        confirm=rule_has(second, "ingress", FROM_DATABASE, "8080", present=False),
-        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-008"},
+        follows=_DATABASE_ISOLATED | DENIALS,
     )
     yield policy_fault(
         "policy-denied-by-another",
@@ -219,7 +204,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
             {"metadata": {"annotations": {NAMESPACE_ANNOTATION: "false"}}},
         ),
         confirm=peer_is_unknown(first, second),
-        follows=_DATABASE_ISOLATED | {"NET-POL-005", "NET-POL-006"},
+        follows=_DATABASE_ISOLATED | {"NET-POL-005"},
     )
     yield policy_fault(
         "policy-with-a-misspelt-field",

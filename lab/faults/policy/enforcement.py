@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.calico.policy.engine import TABLE as CALICO_TABLE
 from meshproof.lab.cilium.policy.enforcer import TABLE as CILIUM_TABLE
-from meshproof.lab.faults.expectations import CROSS_REGION_FLOWS, DATABASE_POD_DOWN, DENIALS, ids
+from meshproof.lab.faults.expectations import DENIALS, ids
 from meshproof.lab.faults.model import Confirm, Fault, Patch, Step
 from meshproof.lab.faults.steps.database import NO_ROLLOUT, stateful_set_path
 from meshproof.lab.faults.steps.database_client import pod_path
@@ -19,7 +19,6 @@ from meshproof.lab.faults.steps.node import (
     node_location,
     source_nat,
 )
-from meshproof.lab.faults.steps.objects import RestartPod, all_of
 from meshproof.lab.faults.steps.policy import (
     FLUSH_SCRIPT,
     FREEZE_SCRIPT,
@@ -34,9 +33,6 @@ from meshproof.lab.faults.steps.policy import (
 from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni, PolicyPlan
-
-_MEMBER_BLOCKED = CROSS_REGION_FLOWS | ids("NET-DNS", 6, 8, 9) | ids("NET-POL", 4, 8, 10)
-"""DNS and policy requirements affected when policy prevents a database member from starting."""
 
 _POSTGRESQL_PORT = 5432
 
@@ -75,7 +71,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "NET-POL-002",
         Patch(third.name, pod_path(plan, third.name), unlabelled),
         # Its peers may no longer connect to it, and unauthorized clients may.
-        follows=CROSS_REGION_FLOWS | DENIALS | ids("NET-POL", 4, 8, 12, 14),
+        follows=DENIALS | ids("NET-POL", 4, 5, 12, 14),
     )
     to_database = f"{match_pod_traffic(first, second)} tcp dport {{ {', '.join(map(str, plan.ports))} }}"
     yield policy_fault(
@@ -84,15 +80,15 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "NET-POL-005",
         *(source_nat(node, f"{to_database} masquerade") for node in first.nodes),
         # SNAT also affects remote clients, and unauthorized clients are denied for the wrong reason.
-        follows=DENIALS | ids("NET-POL", 1, 6, 12) | {"NET-POD-004"},
+        follows=DENIALS | ids("NET-POL", 1, 5, 12) | {"NET-POD-004"},
     )
     yield policy_fault(
         "policy-blocks-readiness",
         f"kubelets in {second.name} cannot reach the readiness port of their pods",
-        "NET-POL-010",
+        "DB-FORM-004",
         *drop_in_region(second, f'oifname "{pod_devices}*" tcp dport {plan.console_port} ct state new', "output"),
         confirm=is_not_ready(pod_path(plan, second.name), second),
-        follows=ids("DB-FORM", 2, 3, 4, 18) | {"NET-POL-021"},
+        follows=ids("DB-FORM", 2, 3, 11, 18),
         database=True,
     )
     yield policy_fault(
@@ -123,7 +119,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         *(TamperWithTable(node, table, FREEZE_SCRIPT) for node in third.nodes),
         confirm=command_succeeds(node_location(third.nodes[1]), ("sh", "-c", probe)),
         # The frozen rules deny all pods created later, including the test pods.
-        follows=CROSS_REGION_FLOWS | DENIALS | ids("NET-POL", 8, 12),
+        follows=DENIALS | ids("NET-POL", 5, 12),
     )
     yield policy_fault(
         "policy-masks-host-firewall",
@@ -158,7 +154,7 @@ def _one_pod_faults(lab: LabTopology, table: str) -> Iterator[Fault]:
     yield policy_fault(
         "port-blocked-between-two-pods",
         f"a host firewall drops TCP {port} from one database pod in {first.name} to one in {second.name}",
-        "NET-POL-006",
+        "NET-POL-005",
         OnDatabasePod(first, drop_from),
         # The port is the positive control of the denials between these pods.
         follows={"NET-POL-007"},
@@ -189,21 +185,3 @@ def other_pods_isolated(region: LabRegion, source: LabRegion, step: Step) -> Fau
     summary = f"{region.name} denies traffic from {source.name} to non-database pods"
     # The selector may briefly match no pod.
     return policy_fault("policy-isolates-other-pods", summary, "NET-POL-001", step, follows=DENIALS | {"NET-POL-004"})
-
-
-def member_restart_blocked(lab: LabTopology, region: LabRegion, only_dns: Step, enforced: Confirm) -> Fault:
-    """Return a fault whose policy spares established connections but prevents a member from restarting.
-
-    `only_dns` restricts egress to DNS, and `enforced` confirms that the nodes have programmed it.
-    """
-    pod = pod_path(database_of(lab.plan), region.name)
-    return policy_fault(
-        "policy-stops-a-restarted-member",
-        f"the policy of {region.name} allows only DNS egress, so a restarted member never becomes Ready",
-        "NET-POL-021",
-        only_dns,
-        RestartPod(region.name, pod),
-        confirm=all_of(enforced, is_not_ready(pod, region)),
-        follows=DATABASE_POD_DOWN | _MEMBER_BLOCKED | DENIALS,
-        database=True,
-    )

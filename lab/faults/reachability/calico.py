@@ -30,7 +30,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.POLICY,
         requirement="NET-POD-009",
         steps=(Patch(third.name, LOCAL_POOL, {"spec": {"natOutgoing": False}}),),
-        follows=frozenset({"NET-MTU-005", "NET-DNS-012"}),
+        follows=frozenset({"NET-MTU-004", "NET-DNS-012"}),
     )
     node = first.nodes[-1]
     yield Fault(

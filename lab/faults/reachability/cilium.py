@@ -22,7 +22,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-POD-008",
         steps=filter_region(first, _dnat(queries, f"{second.nodes[0].address}:{second.dns_port}")),
         # The wrong cluster answers queries for local names.
-        follows=frozenset({"NET-DNS-007", "NET-DNS-018"}),
+        follows=frozenset({"NET-DNS-007"}),
     )
     untracked = f"ip saddr {third.plan.pod_cidr} ip daddr {EGRESS.address} notrack"
     yield Fault(

@@ -37,11 +37,11 @@ from meshproof.model.layer import Layer
 
 _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
 _RANDOM_LOSS = (
-    MESH_PATHS | DNS_SAMPLES | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-005", "NET-MTU-009"}
+    MESH_PATHS | DNS_SAMPLES | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-004", "NET-MTU-009"}
 )
 """Checks that send a few packets on a lossy path fail now and then."""
 
-_LOSSY_UNDERLAY = _RANDOM_LOSS | ids("NET-UNDR", 6, 7, 8, 9, 10, 11, 14)
+_LOSSY_UNDERLAY = _RANDOM_LOSS | ids("NET-UNDR", 6, 7, 8, 10, 11, 14)
 
 _CONNTRACK = "/proc/sys/net/netfilter/nf_conntrack_"
 
@@ -116,7 +116,7 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
         Layer.ENCAPSULATION,
         _name(b),
         drop_on_node(b, f"meta l4proto tcp ct state new {_percent(10)}"),
-        follows=frozenset({"NET-POD-002", "NET-POD-005", "NET-POD-006", "NET-POD-022"}),
+        follows=frozenset({"NET-POD-002", "NET-POD-006", "NET-POD-022"}),
     )
 
 
@@ -160,7 +160,7 @@ def _ecmp(lab: LabTopology) -> Iterator[Fault]:
         yield _filtered(
             f"ecmp-path-{name}",
             f"one path in 16 from {source} to {target} drops its TCP flows",
-            "NET-POD-016",
+            "NET-POD-015",
             Layer.ENCAPSULATION,
             _link(source, target),
             drop_in_vpc(second, f"{ends} {bad_path}"),
@@ -190,7 +190,7 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
             TunRelay(node, f"iif lo to {third.plan.node_cidr}", delay=timedelta(milliseconds=40))
             for node in first.nodes
         ),
-        follows=_THROUGHPUT | {"NET-POD-012", "NET-POD-018", "NET-UNDR-009", "NET-UNDR-011"},
+        follows=_THROUGHPUT | {"NET-POD-012", "NET-POD-018", "NET-UNDR-011"},
         place=_link(first.name, third.name),
     )
     yield Fault(
@@ -399,7 +399,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             layer=layer,
             requirement="NET-POD-022",
             steps=(drop_on_node(node, match),),
-            follows=DATABASE_POD_DOWN | MESH_PATHS - ids("NET-POD", 1, 2, 3),
+            follows=DATABASE_POD_DOWN | MESH_PATHS,
             database=True,
             place=place,
         )

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from meshproof.lab.faults.expectations import MESH_PATHS, POD_SNAT, REMOTE_DNS, ids
-from meshproof.lab.faults.model import Confirm, Control, Create, Fault
+from meshproof.lab.faults.model import Confirm, Control, Fault
 from meshproof.lab.faults.steps.node import (
     FillEndpointMap,
     drop_in_region,
@@ -17,13 +17,12 @@ from meshproof.lab.faults.steps.node import (
     node_location,
     source_nat,
 )
-from meshproof.lab.faults.steps.objects import PODS, pause_pod
 from meshproof.lab.faults.steps.tun_relay import TunRelay
 from meshproof.lab.faults.steps.tunnel import tunnel_of
 from meshproof.lab.topology import LabNode, LabTopology
 from meshproof.model.layer import Layer
 
-_TCP_DOWN = ids("NET-POD", 4, 5, 10, 11, 13) | ids("MESH-CP", 10, 11) | {"NET-ROUTE-014", "NET-MTU-003"}
+_TCP_DOWN = ids("NET-POD", 2, 4, 10, 11, 13) | ids("MESH-CP", 10, 11) | {"NET-ROUTE-014", "NET-MTU-003"}
 """Affected when pods cannot open TCP connections to another region."""
 
 
@@ -32,9 +31,9 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions
     node, neighbour, remote, tunnel = first.nodes[-1], first.nodes[0], second.nodes[-1], tunnel_of(lab)
     for name, requirement, source, target, protocols, follows in (
-        ("one-way-drop", "NET-POD-001", first, second, "icmp, tcp, udp", MESH_PATHS | _TCP_DOWN | {"NET-POD-012"}),
+        ("one-way-drop", "NET-POD-002", first, second, "icmp, tcp, udp", MESH_PATHS | _TCP_DOWN | {"NET-POD-012"}),
         ("tcp-blocked", "NET-POD-002", first, third, "tcp", _TCP_DOWN),
-        ("udp-blocked", "NET-POD-003", third, second, "udp", ids("NET-POD", 4, 5)),
+        ("udp-blocked", "NET-POD-002", third, second, "udp", ids("NET-POD", 2, 4)),
     ):
         yield Fault(
             name=name,
@@ -60,7 +59,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         name="one-node-pair-dropped",
         summary=f"{node.name} drops pod traffic to {remote.name} only",
         layer=Layer.POLICY,
-        requirement="NET-POD-005",
+        requirement="NET-POD-002",
         steps=(drop_on_node(node, f"ip saddr {node.block} ip daddr {remote.block}"),),
         follows=MESH_PATHS,
     )
@@ -71,7 +70,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-POD-006",
         steps=(drop_on_node(node, f"ip saddr {node.block} ip daddr {neighbour.block}"),),
         # The affected pods include DNS servers.
-        follows=REMOTE_DNS | {"NET-POD-005", "NET-POD-008", "NET-DNS-012", "NET-DNS-015"},
+        follows=REMOTE_DNS | {"NET-POD-002", "NET-POD-008", "NET-DNS-012", "NET-DNS-015"},
     )
     yield Fault(
         name="hidden-hop",
@@ -105,15 +104,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-POD-013",
         steps=tuple(limit_rate(node_location(each), tunnel.device, "2mbit") for each in first.nodes),
         follows=frozenset({"NET-POD-012", "NET-MTU-003"}),
-    )
-    yield Fault(
-        name="probe-pod-left-behind",
-        summary=f"a probe pod of an earlier run is still in {first.name}",
-        layer=Layer.HYGIENE,
-        requirement="NET-POD-014",
-        steps=(
-            Create(first.name, PODS, pause_pod(node, "network-test-1", labels={"meshproof/run": "run-of-last-month"})),
-        ),
     )
 
 

@@ -102,7 +102,7 @@ def _sessions(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-ROUTE-004",
         steps=(Patch(second.name, node_path(second.nodes[0]), {"metadata": {"labels": {REFLECTOR_LABEL: None}}}),),
         confirm=session_is_down(second.nodes[-1], second.nodes[0]),
-        follows=BGP_DOWN | ids("NET-ROUTE", 3, 5, 6, 7) | {"MESH-CP-016"},
+        follows=BGP_DOWN | ids("NET-ROUTE", 3, 5, 6, 7) | {"NET-UNDR-011"},
     )
     yield Fault(
         name="worker-session-down",
@@ -150,7 +150,7 @@ def _routes(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-ROUTE-008",
         steps=(_add_to_filter(worker, _IMPORT_FILTER, reject_statement(remote.block)),),
         confirm=route_is_absent(worker, remote.block),
-        follows=MESH_PATHS | {"NET-MTU-005"},
+        follows=MESH_PATHS,
     )
     yield Fault(
         name="route-unreachable",
@@ -158,13 +158,13 @@ def _routes(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.FIB,
         requirement="NET-ROUTE-008",
         steps=(ip_add(location, "route", f"unreachable {third.nodes[-1].block} metric 1"),),
-        follows=MESH_PATHS | {"NET-ROUTE-009", "NET-ROUTE-010"} | _LEARNED,
+        follows=MESH_PATHS | _LEARNED,
     )
     yield Fault(
         name="next-hop-is-the-reflector",
         summary=f"the route reflector of {first.name} uses next-hop-self towards {second.name}",
         layer=Layer.RIB,
-        requirement="NET-ROUTE-009",
+        requirement="NET-ROUTE-008",
         steps=(
             Patch(first.name, f"{CALICO}/bgppeers/remote-rr-{second.name}", {"spec": {"keepOriginalNextHop": False}}),
         ),
@@ -174,11 +174,11 @@ def _routes(lab: LabTopology) -> Iterator[Fault]:
     yield Fault(
         name="route-bypasses-tunnel",
         summary=f"{worker.name} routes a block of {second.name} without encapsulation",
-        layer=Layer.ENCAPSULATION,
-        requirement="NET-ROUTE-010",
+        layer=Layer.FIB,
+        requirement="NET-ROUTE-008",
         steps=(ip_add(location, "route", f"{remote.block} via {first.gateway} metric 1"),),
         confirm=prints(location, ("ip", "route", "get", str(remote.block[2])), "eth0"),
-        follows=MESH_PATHS | {"NET-ROUTE-009", "NET-MTU-005"} | _LEARNED,
+        follows=MESH_PATHS | _LEARNED,
     )
     yield Fault(
         name="service-cidr-not-advertised",
@@ -194,11 +194,11 @@ def _routes(lab: LabTopology) -> Iterator[Fault]:
         name="local-service-cidr-in-fib",
         summary=f"{worker.name} has the local service CIDR in its FIB",
         layer=Layer.FIB,
-        requirement="NET-ROUTE-012",
+        requirement="NET-ROUTE-011",
         steps=(EditBirdConfig(worker, replace=((not_in_kernel, ""),)),),
         confirm=route_exists(worker, first.plan.service_cidr),
     )
-    hijacked = MESH_PATHS | ids("NET-POD", 6, 8) | ids("NET-ROUTE", 8, 9) | ids("NET-POL", 8, 9) | {"NET-DNS-015"}
+    hijacked = MESH_PATHS | ids("NET-POD", 6, 8) | ids("NET-ROUTE", 8) | ids("NET-POL", 5, 9) | {"NET-DNS-015"}
     for name, prefix, description, follows in (
         ("default-route-exchanged", "0.0.0.0/0", "a default route", frozenset[str]()),
         ("foreign-prefix-leaked", "203.0.113.0/24", "an unplanned prefix", frozenset[str]()),
@@ -220,7 +220,7 @@ def _routes(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.FIB,
         requirement="NET-ROUTE-016",
         steps=(ip_add(location, "route", f"{unallocated} via {third.nodes[-1].address} dev {IPIP_DEVICE} onlink"),),
-        follows=frozenset({"NET-ROUTE-009"}),
+        follows=frozenset({"NET-ROUTE-008"}),
     )
     demote_direct = f"if bgp_path.len = 1 && net ~ {second.plan.pod_cidr} then bgp_local_pref = 50;"
     yield Fault(
@@ -244,7 +244,7 @@ def _pools(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.RIB,
         requirement="NET-ROUTE-013",
         steps=(Delete(first.name, second_pool),),
-        follows=BGP_DOWN | {"NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-014"},
+        follows=BGP_DOWN | {"NET-ROUTE-008", "NET-ROUTE-014"},
     )
     yield Fault(
         name="remote-pool-enabled",
@@ -252,7 +252,7 @@ def _pools(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.ADDRESSING,
         requirement="NET-ROUTE-013",
         steps=(Patch(first.name, third_pool, {"spec": {"disabled": False}}),),
-        follows=frozenset({"NET-ADDR-003", "NET-ADDR-005"}),
+        follows=frozenset({"NET-ADDR-005"}),
     )
     yield Fault(
         name="nat-for-a-remote-pool",
@@ -303,7 +303,7 @@ def _convergence(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-ROUTE-021",
         steps=(NftFilter(node_location(node), no_new_sessions),),
         # Checks run concurrently; those after the restart observe a node without sessions.
-        follows=BGP_DOWN | {"NET-ROUTE-005", "NET-ROUTE-009"},
+        follows=BGP_DOWN | {"NET-ROUTE-005", "NET-ROUTE-008"},
     )
     yield Fault(
         name="route-lost-on-restart",

@@ -42,10 +42,10 @@ _MISDIRECTED = MESH_PATHS | {"NET-POD-012", "NET-POD-013", "MESH-CP-015"}
 
 _NODE_UNREACHABLE = (
     _MISDIRECTED
-    | ids("NET-ROUTE", 9, 14, 17, 19, 21)
+    | ids("NET-ROUTE", 8, 14, 17, 19, 21)
     | ids("NET-POD", 6, 8, 10, 11)
     | ids("MESH-CP", 10, 11, 12)
-    | {"NET-DNS-012", "NET-MTU-005", "NET-UNDR-011"}
+    | {"NET-DNS-012", "NET-MTU-004", "NET-UNDR-011"}
 )
 """Affected when all peers of a node tunnel to the wrong address."""
 
@@ -98,7 +98,7 @@ def _clusters(lab: LabTopology) -> Iterator[Fault]:
         # The kubelet keeps its connection, or the node could run no probe pod.
         steps=(drop_on_node(worker, f"ip daddr {server.address} tcp dport {API_SERVER_PORT} {SYN}", "output"),),
         confirm=cannot_connect(worker, server.address, API_SERVER_PORT),
-        follows=frozenset({"MESH-CP-001", "NET-UNDR-018"}),
+        follows=frozenset({"MESH-CP-001", "NET-UNDR-011"}),
     )
     yield Fault(
         name="agent-reads-one-remote-only",
@@ -152,13 +152,13 @@ def _tunnels(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.FIB,
         requirement="NET-ROUTE-008",
         steps=(SetTunnelMapEntry(node, remote.block, None),),
-        follows=_MISDIRECTED | {"NET-ROUTE-010", "NET-POD-010"},
+        follows=_MISDIRECTED | {"NET-POD-010"},
     )
     yield Fault(
         name="tunnel-ends-at-the-wrong-node",
         summary=f"{node.name} tunnels traffic for pods on {remote.name} to {other.name}",
         layer=Layer.FIB,
-        requirement="NET-ROUTE-009",
+        requirement="NET-ROUTE-008",
         steps=(SetTunnelMapEntry(node, remote.block, tunnel_route(node, other)),),
         # The wrong node forwards the traffic with SNAT.
         follows=_MISDIRECTED | {"NET-ROUTE-014"},
@@ -168,8 +168,8 @@ def _tunnels(lab: LabTopology) -> Iterator[Fault]:
     yield Fault(
         name="route-bypasses-tunnel",
         summary=f"{node.name} routes traffic for pods on {remote.name} to its gateway without encapsulation",
-        layer=Layer.ENCAPSULATION,
-        requirement="NET-ROUTE-010",
+        layer=Layer.FIB,
+        requirement="NET-ROUTE-008",
         steps=(
             SetTunnelMapEntry(node, remote.block, None),
             RunCommand(
@@ -177,7 +177,7 @@ def _tunnels(lab: LabTopology) -> Iterator[Fault]:
             ),
         ),
         confirm=prints(location, ("ip", "route", "get", str(remote.block[9])), "eth0"),
-        follows=_MISDIRECTED | {"NET-ROUTE-008", "NET-ROUTE-009", "NET-MTU-005"},
+        follows=_MISDIRECTED,
     )
     yield Fault(
         name="route-to-service-cidr",
@@ -208,7 +208,7 @@ def _tunnels(lab: LabTopology) -> Iterator[Fault]:
         yield Fault(
             name=name,
             summary=f"the VTEP of {moved.name} is {address}, {description}",
-            layer=Layer.RIB,
+            layer=Layer.ADDRESSING,
             requirement=requirement,
             steps=(Patch(third.name, f"{CILIUM_NODES}/{moved.name}", {"spec": {"addresses": addresses}}),),
             confirm=tunnel_map_has(node, moved.block, f"dst {address} "),

@@ -22,16 +22,16 @@ from meshproof.model.layer import Layer
 
 _INTRA_CLUSTER_DOWN = (
     DENIALS
-    | ids("NET-POL", 8, 9, 12)
-    | ids("NET-DNS", 5, 6, 7, 8, 10, 11, 12, 13, 14, 15, 16, 18)
-    | {"NET-ROUTE-013", "NET-POD-006", "NET-POD-008", "NET-MTU-005", "NET-MTU-006"}
+    | ids("NET-POL", 5, 9, 12)
+    | ids("NET-DNS", 5, 6, 7, 10, 11, 12, 13, 14, 15, 16)
+    | {"NET-ROUTE-013", "NET-POD-006", "NET-POD-008", "NET-MTU-004", "NET-MTU-006"}
 )
 """Affected when pods of one cluster, including its DNS servers, cannot reach each other."""
 
 _INTERNET_DOWN = ids("NET-DNS", 12, 15, 17) | {"NET-POD-009", "NET-UNDR-012", "NET-UNDR-014", "NET-MTU-009"}
 """Affected without internet connectivity, which also makes exposure checks inconclusive."""
 
-_SESSIONS_LOST = ids("NET-ROUTE", 7, 8, 11, 15, 18, 19, 20, 21) | ids("MESH-CP", 5, 7, 8, 9, 18)
+_SESSIONS_LOST = ids("NET-ROUTE", 7, 8, 11, 15, 18, 19, 20, 21) | ids("MESH-CP", 5, 6, 8, 18)
 """Affected once the control plane sessions with a region have expired."""
 
 _PUBLIC_HOP = "203.0.113.7"
@@ -148,7 +148,7 @@ def _peering_forbids(region: LabRegion, other: LabRegion, setting: str, traffic:
         name=f"peering-forbids-{traffic.replace(' ', '-')}",
         summary=f"the peering of {region.name} with {other.name} does not allow inbound {traffic}",
         layer=Layer.UNDERLAY,
-        requirement="NET-UNDR-005",
+        requirement="NET-UNDR-003",
         steps=(EditRouterChain(region, "ip", "peerings", change),),
         follows=follows,
     )

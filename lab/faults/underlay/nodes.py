@@ -1,4 +1,4 @@
-"""Node-level underlay faults (NET-UNDR): node-to-node paths, filtered ports, sysctls, capacity and clock offset."""
+"""Node-level underlay faults (NET-UNDR): node-to-node paths, filtered ports, sysctls and clock offset."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from meshproof.lab.faults.steps.node import (
     pings,
     run_in_node,
 )
-from meshproof.lab.faults.steps.objects import FREE_MILLICORES, FillCpu
 from meshproof.lab.faults.steps.tunnel import tunnel_of
 from meshproof.lab.kubeadm import images
 from meshproof.lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, LabNode, LabTopology
@@ -62,7 +61,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-011",
         steps=(drop_on_node(second.nodes[0], f"ip saddr {first.plan.node_cidr} tcp dport {port} {SYN}", "prerouting"),),
-        follows=ids("MESH-CP", 4, 6, 9, 12, 18),
+        follows=ids("MESH-CP", 4, 6, 8, 12, 18),
     )
     yield Fault(
         name="admin-ssh-blocked",
@@ -86,18 +85,9 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         name="kubelet-port-filtered",
         summary=f"{control_plane.name} drops traffic from other nodes to its kubelet",
         layer=Layer.UNDERLAY,
-        requirement="NET-UNDR-018",
+        requirement="NET-UNDR-011",
         # Spare the API server's connections: without exec and logs, most checks of the node would be inconclusive.
         steps=(drop_on_node(control_plane, 'iifname != "lo" tcp dport 10250', "prerouting"),),
-    )
-    fill = FillCpu(third.nodes[0])
-    yield Fault(
-        name="node-too-small-for-the-database",
-        summary=f"{fill.node.name} has only {FREE_MILLICORES}m of unrequested CPU",
-        layer=Layer.UNDERLAY,
-        requirement="NET-UNDR-019",
-        steps=(fill,),
-        confirm=fill.is_active,
     )
     yield Fault(
         name="clock-ahead",

@@ -42,7 +42,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     if lab.cloud != AZURE:
         step = edit_security_group(lab, third, with_sources("bgp", str(third.plan.node_cidr)))
         description = "opens the BGP port to its own nodes only"
-        yield _fault("bgp-closed-between-regions", description, "NET-UNDR-009", step, ids("NET-ROUTE", 6, 21))
+        yield _fault("bgp-closed-between-regions", description, "NET-UNDR-011", step, ids("NET-ROUTE", 6, 21))
         return
     debug = SecurityRule("NsgRuleDebug", True, TCP, lab.plan.underlay.administrators, ports=(8080, 8080), priority=350)
     yield _fault("unplanned-rule", "has a leftover debugging rule", "NET-UNDR-013", add_rule(lab, first, debug))
@@ -63,9 +63,9 @@ _REQUIRED_TRAFFIC = (
         "control-plane",
         "the mesh control plane port",
         "NET-UNDR-011",
-        ids("MESH-CP", 2, 3, 4, 5, 6, 9, 12, 18) | {"NET-ROUTE-006"},
+        ids("MESH-CP", 2, 3, 4, 5, 6, 8, 12, 18) | {"NET-ROUTE-006"},
     ),
-    ("kubelet", "the kubelet port, except for the API server", "NET-UNDR-018", frozenset[str]()),
+    ("kubelet", "the kubelet port, except for the API server", "NET-UNDR-011", frozenset[str]()),
     ("pmtud", "ICMP Fragmentation Needed", "NET-MTU-002", frozenset[str]()),
 )
 """(name, description, requirement, follows)."""

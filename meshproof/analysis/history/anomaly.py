@@ -40,18 +40,6 @@ class AnomalyKind(str, Enum):
     LOST_UPDATE = "lost update"
     """Two acknowledged updates are based on the same version."""
 
-    WRONG_TOTAL = "wrong total"
-    """A transfer is partially visible (read skew) or partially durable."""
-
-    NEGATIVE_BALANCE = "negative balance"
-    """A transfer overdrew an account."""
-
-    UNEXPLAINED_BALANCES = "unexplained balances"
-    """No subset of the concurrent and indeterminate transfers yields the balances."""
-
-    NON_MONOTONIC = "non-monotonic read"
-    """An increment-only counter decreased."""
-
     NOT_LINEARIZABLE = "not linearizable"
     """No total order that respects real time is consistent with all results."""
 

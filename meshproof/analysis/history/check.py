@@ -12,8 +12,6 @@ from operator import attrgetter
 from typing import TypeAlias
 
 from meshproof.analysis.history.anomaly import Anomaly
-from meshproof.analysis.history.bank import check_bank
-from meshproof.analysis.history.counter import check_counter
 from meshproof.analysis.history.ledger import check_ledger
 from meshproof.analysis.history.register import check_register
 from meshproof.model.facts.operation import Operation, OperationType
@@ -23,13 +21,9 @@ Checker: TypeAlias = Callable[[str, Sequence[Operation], Sequence[Operation]], l
 _CHECKERS: dict[OperationType, Checker] = {
     OperationType.APPEND: check_ledger,
     OperationType.READ_LEDGER: check_ledger,
-    OperationType.TRANSFER: check_bank,
-    OperationType.READ_BANK: check_bank,
     OperationType.READ: check_register,
     OperationType.WRITE: check_register,
     OperationType.COMPARE_AND_SET: check_register,
-    OperationType.INCREMENT: check_counter,
-    OperationType.READ_COUNTER: check_counter,
 }
 
 

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 
 from meshproof.analysis.history.anomaly import Anomaly, AnomalyKind, build_anomaly, format_operations
-from meshproof.analysis.history.final_reads import have_converged
 from meshproof.model.facts.operation import Operation, OperationResult, OperationType
 from meshproof.model.formatting import pluralize
 
@@ -165,7 +164,9 @@ class _LedgerChecker:
 
     def _divergence(self, contents: set[frozenset[int]]) -> Iterator[Anomaly]:
         """Report final reads that differ between regions."""
-        if len(contents) == 1 or have_converged(self.finals):
+        # Only the last reads must agree: an indeterminate append can commit between two.
+        last = {read.region: read.output for read in sorted(self.finals, key=attrgetter("invoked"))}
+        if len(contents) == 1 or len(set(last.values())) == 1:
             return
         difference = frozenset.union(*contents) - frozenset.intersection(*contents)
         if difference <= self.attempted - self.acknowledged and not self._has_vanished(difference):

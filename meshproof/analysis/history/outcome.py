@@ -1,29 +1,15 @@
-"""Classify a SQL operation as acknowledged, failed or indeterminate from its SQLSTATE and transaction phase.
+"""Classify a SQL operation as acknowledged, failed or indeterminate from its SQLSTATE.
 
-An error before COMMIT is a definite failure. An error on COMMIT or an autocommitted statement is indeterminate unless
-it is listed here. CockroachDB uses the codes of the PostgreSQL manual, appendix A, and adds XXA00.
+Each operation is one autocommitted statement, so an error is indeterminate unless it is listed here. CockroachDB uses
+the codes of the PostgreSQL manual, appendix A, and adds XXA00.
 """
 
 from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from enum import Enum
 
 from meshproof.model.facts.operation import OperationResult
-
-
-class TransactionPhase(str, Enum):
-    """The phase in which an operation ended."""
-
-    CONNECTING = "connecting"
-    """No statement was sent."""
-
-    BEFORE_COMMIT = "before commit"
-    """COMMIT was not sent, so the transaction rolls back."""
-
-    COMMIT = "commit"
-    """COMMIT or an autocommitted statement was sent."""
 
 
 @dataclass(frozen=True)
@@ -57,27 +43,15 @@ UNREPLICATED = re.compile(r"cancell?ing (the )?wait for synchronous replication|
 """PostgreSQL's warning for a commit that no synchronous standby has confirmed."""
 
 
-def classify_result(
-    phase: TransactionPhase,
-    error: SqlFailure | None = None,
-    *,
-    read: bool = False,
-    notices: tuple[str, ...] = (),
-) -> OperationResult:
-    """Return the result of a completed operation.
+def classify_result(error: SqlFailure | None, *, read: bool = False, notices: tuple[str, ...] = ()) -> OperationResult:
+    """Return the result of a statement that was sent.
 
     Args:
-        phase: the phase in which it ended.
         error: None on success.
         read: whether it is read-only.
         notices: the server's warnings, including their details.
-
-    Raises:
-        ValueError: it ended before the commit without an error.
     """
-    if error is None and phase is not TransactionPhase.COMMIT:
-        raise ValueError(f"operation ended in phase {phase.value!r} without an error")
-    if read or phase is TransactionPhase.CONNECTING:
+    if read:
         return OperationResult.FAILED if error else OperationResult.OK
     if any(map(UNREPLICATED.search, notices)):
         return OperationResult.UNKNOWN
@@ -85,6 +59,6 @@ def classify_result(
         return OperationResult.OK
     if error.code == "40003" or AMBIGUOUS.search(error.message):
         return OperationResult.UNKNOWN
-    if phase is TransactionPhase.BEFORE_COMMIT or error.code in DEFINITE_FAILURES:
+    if error.code in DEFINITE_FAILURES:
         return OperationResult.FAILED
     return OperationResult.OK if error.code in DEFINITE_COMMITS else OperationResult.UNKNOWN

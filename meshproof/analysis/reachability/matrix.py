@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import product
 
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import (
@@ -34,7 +35,6 @@ from meshproof.model.formatting import (
 from meshproof.model.measurements import format_values
 from meshproof.model.plan import Plan
 from meshproof.model.sampling import (
-    NodePair,
     coverage_note,
     format_share,
     group_pairs,
@@ -141,26 +141,38 @@ class MatrixView:
     def _pods(self) -> list[NodeKey]:
         return [self._key(index) for index in range(len(self.regions)) if not self._on_host[index]]
 
-    def violations(self, tally: Tally) -> list[Finding]:
-        """Return one violation per group of pods that fail to reach the same targets."""
-        outcomes: defaultdict[Pair, list[Probe]] = defaultdict(list)
-        for probe in tally.failed:
-            outcomes[probe.source, probe.target].append(probe)
+    def violations(self, tallies: Sequence[Tally]) -> list[Finding]:
+        """Return one violation per group of pods that fail to reach the same targets over the same protocols.
 
-        def finding(sources: Iterable[int], targets: Sequence[int]) -> Finding:
-            pairs = [
-                (source, target) for source in sorted(sources) for target in targets if (source, target) in outcomes
-            ]
-            return Finding(
-                PathRef(self.describe(sorted(sources)), self.describe(targets)),
-                f"a response over {tally.protocol.value.upper()}",
-                _summarize_failures([probe for pair in pairs for probe in outcomes[pair]]),
-                self._likely_cause(pairs, tally),
-            )
-
-        groups = group_pairs(self._matrix.node_sample, outcomes, tally.probes.pairs, self.regions.__getitem__)
+        Unless all protocols fail, the subject names them, so that a waiver can cover one protocol.
+        """
+        failures: defaultdict[Pair, list[Probe]] = defaultdict(list)
+        for probe in (probe for tally in tallies for probe in tally.failed):
+            failures[probe.source, probe.target].append(probe)
+        by_protocols: defaultdict[tuple[ProbeProtocol, ...], list[Pair]] = defaultdict(list)
+        for pair, probes in failures.items():
+            by_protocols[tuple(dict.fromkeys(probe.protocol for probe in probes))].append(pair)
+        groups = [
+            (protocols, *group)
+            for protocols, failed in sorted(by_protocols.items(), key=lambda item: -len(item[0]))
+            for tally in tallies
+            if tally.protocol is protocols[0]
+            for group in group_pairs(self._matrix.node_sample, failed, tally.probes.pairs, self.regions.__getitem__)
+        ]
+        findings = []
         # Diagnosing a group is expensive, so do it only for those that are reported.
-        findings = [finding(sources, targets) for sources, targets in groups[:MAX_FINDINGS]]
+        for protocols, sources, targets in groups[:MAX_FINDINGS]:
+            pairs = [pair for pair in product(sorted(sources), targets) if pair in failures]
+            names = format_list(protocol.value.upper() for protocol in protocols)
+            findings.append(
+                Finding(
+                    PathRef(self.describe(sorted(sources)), self.describe(targets))
+                    + (f" ({names})" if len(protocols) < len(tallies) else ""),
+                    f"a response over {names}",
+                    _summarize_failures([probe for pair in pairs for probe in failures[pair]]),
+                    self._likely_cause(pairs, tallies),
+                )
+            )
         return findings + _overflow(len(groups), "groups of pod pairs")
 
     def inconclusive_gaps(self, tally: Tally) -> list[Finding]:
@@ -198,12 +210,12 @@ class MatrixView:
     def coverage_gaps(self, tally: Tally, plan: Plan) -> list[Finding]:
         """Return gaps for the cross-cluster pod pairs, or in a sample the node pairs, that were not probed."""
         if self._matrix.sampling:
-            return [*gap_findings(self._matrix.gaps), *self.agent_gaps(), *self.sampling_gaps(tally, plan)]
+            return self.sampling_gaps(tally, plan)
         planned = {region.name for region in plan.regions}
         pods = [index for index, region in enumerate(self.regions) if region in planned and not self._on_host[index]]
         in_region = Counter(self.regions[index] for index in pods)
         probed = Counter(source for source, _ in tally.probes.pairs)
-        missing = [
+        return [
             Finding(
                 "probes from " + describe_endpoint(self._matrix.endpoints[index]),
                 f"to all {len(pods) - in_region[self.regions[index]]} pods of the other clusters",
@@ -212,7 +224,6 @@ class MatrixView:
             for index in pods
             if probed[index] < len(pods) - in_region[self.regions[index]]
         ]
-        return [*gap_findings(self._matrix.gaps), *self.agent_gaps(), *missing]
 
     @cached_property
     def sample_note(self) -> str:
@@ -243,8 +254,15 @@ class MatrixView:
         }
         probed = {(self._key(a, node=True), self._key(b, node=True)) for a, b in tally.probes.pairs}
         required = required_pairs(self._matrix.node_sample, list(pods), list(pods), probed)
-        missing = ((a, b) for a, b in required if (a, b) not in probed and scope_of(pods[a], pods[b]) is tally.scope)
-        return unprobed_nodes(missing, "a sample that covers these nodes")
+        missing: defaultdict[NodeKey, list[str]] = defaultdict(list)
+        for a, b in required:
+            if (a, b) not in probed and scope_of(pods[a], pods[b]) is tally.scope:
+                missing[a].append(qualify_name(b))
+        expected = "a sample that covers these nodes"
+        return [
+            Finding("probes from " + qualify_name(source), expected, f"none to {format_list(targets)}")
+            for source, targets in missing.items()
+        ]
 
     def retry_warnings(self) -> list[str]:
         """Return a remark for each agent that did not start at the first attempt."""
@@ -276,7 +294,7 @@ class MatrixView:
             if not healthy and not self._on_host[index] and (index in failing or index not in senders)
         ]
 
-    def underlay_hint(self, pairs: set[tuple[NodeKey, NodeKey]]) -> str | None:
+    def _underlay_hint(self, pairs: set[tuple[NodeKey, NodeKey]]) -> str | None:
         """Return the likely cause of failed pod connectivity according to the node-to-node probes."""
         known = [self._underlay[pair] for pair in pairs if pair in self._underlay]
         if known and not any(known):
@@ -298,15 +316,13 @@ class MatrixView:
                     reached.setdefault(pair, False)
         return reached
 
-    def _likely_cause(self, pairs: Sequence[Pair], tally: Tally) -> str | None:
-        others = [other for other in ProbeProtocol if other is not tally.protocol]
-        working = [other for other in others if self._matrix.select(tally.scope, other).open_pairs.issuperset(pairs)]
-        if working:
+    def _likely_cause(self, pairs: Sequence[Pair], tallies: Sequence[Tally]) -> str | None:
+        if working := [tally.protocol for tally in tallies if tally.probes.open_pairs.issuperset(pairs)]:
             names = format_list(other.value.upper() for other in working)
             return f"the same pods connect over {names}, which indicates a packet filter"
-        if tally.probes.open_pairs.issuperset((target, source) for source, target in pairs):
+        if any(tally.probes.open_pairs.issuperset((target, source) for source, target in pairs) for tally in tallies):
             return "the reverse direction works, which indicates a stateful packet filter"
-        hint = self.underlay_hint(
+        hint = self._underlay_hint(
             {(self._key(source, node=True), self._key(target, node=True)) for source, target in pairs}
         )
         ends = [{self._key(end, node=True) for end in side} for side in zip(*pairs, strict=True)]
@@ -328,17 +344,6 @@ def _summarize_failures(probes: Sequence[Probe]) -> str:
     details = Counter(probe.detail for probe in probes if probe.detail)
     text = format_list(f"{number} x {label}" if len(probes) > 1 else label for label, number in outcomes.most_common())
     return text + (f" ({details.most_common(1)[0][0]})" if details else "")
-
-
-def unprobed_nodes(pairs: Iterable[NodePair], expected: str) -> list[Finding]:
-    """Return one gap per source for node pairs that have probe pods but were not probed."""
-    missing: defaultdict[NodeKey, list[str]] = defaultdict(list)
-    for source, target in pairs:
-        missing[source].append(qualify_name(target))
-    return [
-        Finding("probes from " + qualify_name(source), expected, f"none to {format_list(targets)}")
-        for source, targets in missing.items()
-    ]
 
 
 def truncate(findings: list[Finding], what: str) -> list[Finding]:

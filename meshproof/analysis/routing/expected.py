@@ -83,7 +83,7 @@ def expected_ibgp_sessions(plan: Plan, inventory: Inventory) -> Iterator[Expecte
 def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> dict[str, list[RemoteBlock]]:
     """Map each region to the owned IPAM blocks of all other regions.
 
-    Blocks outside their cluster's pod CIDR are omitted; NET-ADDR-009 reports them.
+    Blocks outside their cluster's pod CIDR are omitted; NET-ADDR-006 reports them.
     """
     addresses = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
     pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}

@@ -109,9 +109,7 @@ def final_read_gaps(plan: Plan, outage: Outage) -> list[Finding]:
 
 _READ_BY = {
     OperationType.APPEND: OperationType.READ_LEDGER,
-    OperationType.TRANSFER: OperationType.READ_BANK,
     OperationType.WRITE: OperationType.READ,
     OperationType.COMPARE_AND_SET: OperationType.READ,
-    OperationType.INCREMENT: OperationType.READ_COUNTER,
 }
 """The read that verifies each type of write."""

@@ -10,16 +10,16 @@ from itertools import islice, product
 from meshproof.analysis.routing.expected import list_border_nodes
 from meshproof.model.facts import Inventory, Node, PortRole, ProbeEndpoint, Service
 from meshproof.model.fleet import VantageKind
-from meshproof.model.formatting import NodeKey
-from meshproof.model.plan import Cni, Encapsulation, Plan
+from meshproof.model.formatting import NodeKey, format_list
+from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan
 from meshproof.model.sampling import NodePair, NodeSample, select_pairs
 from meshproof.model.subjects import ClusterRef
-from meshproof.model.verdict import Finding, Verdict, not_applicable, not_tested
+from meshproof.model.verdict import Finding, Verdict, not_applicable
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 TYPHA_LABEL = ("k8s-app", "calico-typha")
 CLUSTERMESH_SERVICE = "clustermesh-apiserver"
-MANAGED = "managed control planes are not supported: the API server runs on no node"
+MANAGED = "the API server of a managed control plane runs on no node, so its port is not verified"
 
 PORTS = {
     PortRole.SSH: (22,),
@@ -83,7 +83,7 @@ class PortPlan:
         mesh_node_ports: NodePorts of clustermesh-apiserver in all regions.
         unexposed_regions: Cilium regions where that Service has no known NodePort or load balancer.
         database: the database's ports.
-        managed_regions: Calico regions whose API server runs on none of their nodes.
+        managed_regions: federated Calico regions whose API server runs on none of their nodes.
     """
 
     endpoints: tuple[ProbeEndpoint, ...]
@@ -109,7 +109,12 @@ class PortPlan:
                 f"no NodePort or load balancer found for Service {CLUSTERMESH_SERVICE}",
             )
             for region in self.unexposed_regions
-        ] + [Finding(ClusterRef(region), "a control plane node", MANAGED) for region in self.managed_regions]
+        ]
+
+    @property
+    def warnings(self) -> list[str]:
+        """A remark if some API servers have no address to probe."""
+        return [f"{format_list(self.managed_regions)}: {MANAGED}"] if self.managed_regions else []
 
     def external_ports(self, vantage: VantageKind, node: IPv4Address) -> Iterator[tuple[PortRole, int]]:
         """Yield the ports of a node that must be open to administrators, or closed to any other vantage point."""
@@ -138,7 +143,7 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
     ]
     servers = _node_endpoints(endpoints, (node for node in inventory.nodes if node.label(CONTROL_PLANE) is not None))
     borders = (node for region in plan.regions for node in list_border_nodes(plan, inventory, region.name))
-    reflectors = _node_endpoints(endpoints, borders)
+    reflectors = _node_endpoints(endpoints, () if plan.bgp is BgpTopology.NONE else borders)
     typha = {
         (pod.region, pod.node) for pod in inventory.pods if TYPHA_LABEL in pod.labels and pod.host_network and pod.node
     }
@@ -170,7 +175,7 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
         if calico:
             require(local, (end for end in local if (region, end.node) in typha), PortRole.TYPHA)
             require(local, (end for end in reflectors if end.region != region), PortRole.BGP)
-            remote_servers = (end for end in servers if end.region != region)
+            remote_servers = (end for end in servers if end.region != region and plan.cni_settings.federation)
             require(local, remote_servers, PortRole.MESH_CONTROL_PLANE, PORTS[PortRole.API_SERVER])
         elif cilium:
             require(local, local, PortRole.HEALTH)
@@ -188,19 +193,20 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
         unexposed_regions=tuple(region.name for region in plan.regions if cilium and region.name not in mesh_services),
         database=plan.database.ports if plan.database else (),
         managed_regions=tuple(
-            sorted({each.region for each in endpoints if calico} - {each.region for each in servers})
+            sorted(
+                {each.region for each in endpoints if calico and plan.cni_settings.federation}
+                - {each.region for each in servers}
+            )
         ),
     )
 
 
-def skip_mesh_ports(plan: Plan, port_plan: PortPlan) -> Verdict | None:
-    """Return the verdict for NET-UNDR-011 if there is no mesh control plane port on any node, else None."""
-    expected = "the mesh's control-plane port is not filtered between regions"
-    if plan.cni is Cni.CALICO_BGP and not plan.cni_settings.federation:
-        return not_applicable(expected, "cni.federation is off: no node connects to a remote API server")
-    if len(port_plan.managed_regions) == len(plan.regions):
-        return not_tested(expected, MANAGED, opt_in=True)
-    return None
+def skip_port_checks(plan: Plan) -> Verdict | None:
+    """Return the verdict for NET-UNDR-011 if no node connects to another by design, else None."""
+    peered = plan.cni is Cni.CALICO_BGP and (plan.cni_settings.federation or plan.bgp is not BgpTopology.NONE)
+    if peered or plan.cni is Cni.CILIUM_CLUSTERMESH or any(region.node_counts[-1] > 1 for region in plan.regions):
+        return None
+    return not_applicable("ports are open between nodes", "every cluster has one node and no mesh control plane")
 
 
 def _load_balancer_endpoints(service: Service) -> list[ProbeEndpoint]:

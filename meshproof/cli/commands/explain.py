@@ -17,7 +17,7 @@ def _complete(_context: click.Context, _parameter: click.Parameter, prefix: str)
 @click.command()
 @click.argument("words", nargs=-1, metavar="[ID|AREA|WORD...]", shell_complete=_complete)
 def explain(words: tuple[str, ...]) -> None:
-    """Show how a requirement (NET-ADDR-003) is verified and what to do if it is violated.
+    """Show how a requirement (NET-ADDR-005) is verified and what to do if it is violated.
 
     With an area (NET-ADDR), words of a title (bgp) or no argument, list the requirements.
     """

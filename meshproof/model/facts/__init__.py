@@ -22,7 +22,7 @@ from meshproof.model.facts.cloud import (
     TransitAttachment,
 )
 from meshproof.model.facts.components import Component, Components, Datapath
-from meshproof.model.facts.configuration import BgpPeering, DnsForward, MeshConfiguration, MeshIdentity, NodeOverride
+from meshproof.model.facts.configuration import BgpPeering, MeshConfiguration, MeshIdentity, NodeOverride
 from meshproof.model.facts.database import (
     COCKROACHDB,
     POSTGRESQL,
@@ -31,7 +31,6 @@ from meshproof.model.facts.database import (
     DatabaseNode,
     Gateway,
     HealthResponse,
-    InitAttempt,
     NodeLink,
     NodeRole,
     Placement,
@@ -165,14 +164,10 @@ from meshproof.model.facts.underlay import (
     UnderlayPortProbe,
 )
 from meshproof.model.facts.workloads import (
-    BindingSubject,
     DatabasePod,
     DisruptionBudget,
     NodeCapacity,
-    RoleBinding,
     StatefulSet,
-    StorageClass,
-    VolumeClaim,
     Workloads,
 )
 
@@ -187,7 +182,6 @@ __all__ = [
     "AgentHealth",
     "BgpPeering",
     "BgpSession",
-    "BindingSubject",
     "BulkTransfer",
     "Capture",
     "CapturedPacket",
@@ -218,7 +212,6 @@ __all__ = [
     "DisruptionBudget",
     "Dns",
     "DnsConfiguration",
-    "DnsForward",
     "DnsFrontend",
     "DnsResponse",
     "DnsSample",
@@ -242,7 +235,6 @@ __all__ = [
     "IdleConnections",
     "IdleSample",
     "Impact",
-    "InitAttempt",
     "Instance",
     "InternetGateway",
     "Inventory",
@@ -312,7 +304,6 @@ __all__ = [
     "Replica",
     "ReplicationCount",
     "RibRoute",
-    "RoleBinding",
     "RouteLookup",
     "RouteSample",
     "RouteTable",
@@ -328,7 +319,6 @@ __all__ = [
     "ServiceProbe",
     "ServiceSample",
     "StatefulSet",
-    "StorageClass",
     "SurvivalGoal",
     "ThroughputSample",
     "Tls",
@@ -337,7 +327,6 @@ __all__ = [
     "TunnelInterface",
     "Underlay",
     "UnderlayPortProbe",
-    "VolumeClaim",
     "WitnessProbe",
     "Workloads",
     "ZoneConfiguration",

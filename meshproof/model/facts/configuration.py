@@ -1,4 +1,4 @@
-"""Facts about cross-cluster configuration: ASNs, cluster ids, BGP peers and DNS forwarding."""
+"""Facts about cross-cluster configuration: ASNs, cluster ids and BGP peers."""
 
 from __future__ import annotations
 
@@ -59,22 +59,10 @@ class BgpPeering:
 
 
 @dataclass(frozen=True)
-class DnsForward:
-    """A CoreDNS `forward` directive. `targets` are (address, port) pairs; resolv.conf paths are omitted."""
-
-    region: str
-    zone: str
-    targets: tuple[tuple[IPv4Address, int], ...]
-
-
-@dataclass(frozen=True)
 class MeshConfiguration:
     """The cross-cluster configuration of all clusters."""
 
     identities: tuple[MeshIdentity, ...]
     node_overrides: tuple[NodeOverride, ...] = ()
     peerings: tuple[BgpPeering, ...] = ()
-    dns_forwards: tuple[DnsForward, ...] = ()
     gaps: tuple[Gap, ...] = ()
-    dns_gaps: tuple[Gap, ...] = ()
-    """The gaps in `dns_forwards`, on which no routing verdict depends."""

@@ -215,22 +215,6 @@ class HealthResponse:
 
 
 @dataclass(frozen=True)
-class InitAttempt:
-    """The result of repeating `cockroach init`.
-
-    Attributes:
-        refused: None if it failed for an unrelated reason.
-        lacks_client: that reason is that no pod has the root client certificate.
-    """
-
-    region: str
-    pod: str
-    refused: bool | None
-    detail: str = ""
-    lacks_client: bool = False
-
-
-@dataclass(frozen=True)
 class ZoneConfiguration:
     """A CockroachDB zone configuration: its target ("RANGE default") and its `CONFIGURE ZONE` statement."""
 
@@ -269,7 +253,6 @@ class Database:
     cross_region_reads: tuple[CrossRegionRead, ...] = ()
     large_rows: tuple[CrossRegionRead, ...] = ()
     health: tuple[HealthResponse, ...] = ()
-    init: tuple[InitAttempt, ...] = ()
     zones: tuple[ZoneConfiguration, ...] = ()
     maximum_offset: float | None = None
     synchronous: bool | None = None

@@ -43,7 +43,6 @@ class DnsServer:
     Attributes:
         errors: log lines that report a rejected configuration or a forwarding loop.
         version: the tag of its CoreDNS image, "" if unknown.
-        kube_dns: it runs kube-dns instead of CoreDNS.
     """
 
     region: str
@@ -54,7 +53,6 @@ class DnsServer:
     restarts: int = 0
     errors: tuple[str, ...] = ()
     version: str = ""
-    kube_dns: bool = False
 
 
 @dataclass(frozen=True)
@@ -117,9 +115,6 @@ class QueryPurpose(str, Enum):
 
     EXTERNAL = "external"
     """A name outside all clusters."""
-
-    PRIVATE = "private"
-    """A name in a remote cluster's kube-system namespace, which is not shared."""
 
 
 @dataclass(frozen=True)

@@ -58,7 +58,6 @@ class RemoteClusterConfig:
         host: a host name ("crdb-cilium-westus.mesh.cilium.io") or an IP address.
         addresses: the addresses of `host`, usually from hostAliases.
         credentials: those of "ca", "certificate", "key" and "token" that are present and not empty; None if unknown.
-        trusted: SHA-256 fingerprints (hex) of the trusted CAs.
     """
 
     region: str
@@ -67,7 +66,6 @@ class RemoteClusterConfig:
     port: int
     addresses: tuple[IPv4Address, ...] = ()
     credentials: tuple[str, ...] | None = ()
-    trusted: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -15,10 +15,7 @@ class Node:
     Attributes:
         internal_ip: its first IPv4 InternalIP.
         conditions: (type, status) pairs.
-        cpu: allocatable CPU in millicores; None if not reported.
-        memory: allocatable memory in bytes; None if not reported.
         external_ip: its first IPv4 ExternalIP.
-        schedulable: the node is not cordoned and has no NoSchedule or NoExecute taint.
     """
 
     region: str
@@ -28,10 +25,7 @@ class Node:
     labels: tuple[tuple[str, str], ...] = ()
     annotations: tuple[tuple[str, str], ...] = ()
     conditions: tuple[tuple[str, str], ...] = ()
-    cpu: int | None = None
-    memory: int | None = None
     external_ip: IPv4Address | None = None
-    schedulable: bool = True
 
     def label(self, key: str) -> str | None:
         """Return the value of a label, or None."""
@@ -49,13 +43,7 @@ class ExcludedNode:
 
 @dataclass(frozen=True)
 class Pod:
-    """A Kubernetes pod.
-
-    Attributes:
-        created: `creationTimestamp` (RFC 3339).
-        cpu: the effective CPU request in millicores.
-        memory: the effective memory request in bytes.
-    """
+    """A Kubernetes pod. `created` is its `creationTimestamp` (RFC 3339)."""
 
     region: str
     namespace: str
@@ -69,8 +57,6 @@ class Pod:
     created: str = ""
     terminating: bool = False
     host_ports: tuple[int, ...] = ()
-    cpu: int = 0
-    memory: int = 0
 
 
 @dataclass(frozen=True)
@@ -95,12 +81,11 @@ class Service:
 
 @dataclass(frozen=True)
 class Inventory:
-    """The objects of all clusters. `pods` excludes terminated pods; `leftover_pods` are probe pods of earlier runs."""
+    """The objects of all clusters. `pods` excludes terminated pods."""
 
     nodes: tuple[Node, ...]
     pods: tuple[Pod, ...]
     services: tuple[Service, ...]
-    leftover_pods: tuple[Pod, ...] = ()
     gaps: tuple[Gap, ...] = ()
     excluded_nodes: tuple[ExcludedNode, ...] = ()
     """These nodes and their pods are not in `nodes` and `pods`."""

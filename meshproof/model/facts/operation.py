@@ -26,12 +26,6 @@ class OperationType(str, Enum):
     READ_LEDGER = "read-ledger"
     """Ledger: read all elements."""
 
-    TRANSFER = "transfer"
-    """Bank: move an amount between two accounts, in one transaction."""
-
-    READ_BANK = "read-bank"
-    """Bank: read all balances in one transaction."""
-
     READ = "read"
     """Register: read the value."""
 
@@ -41,20 +35,12 @@ class OperationType(str, Enum):
     COMPARE_AND_SET = "compare-and-set"
     """Register: set the value if it equals the expected one."""
 
-    INCREMENT = "increment"
-    """Counter: add one and return the new value."""
 
-    READ_COUNTER = "read-counter"
-    """Counter: read the value."""
-
-
-READS = frozenset({OperationType.READ_LEDGER, OperationType.READ_BANK, OperationType.READ, OperationType.READ_COUNTER})
+READS = frozenset({OperationType.READ_LEDGER, OperationType.READ})
 
 TABLE_OPERATIONS = {
     "ledger": (OperationType.READ_LEDGER, OperationType.APPEND),
-    "bank": (OperationType.READ_BANK, OperationType.TRANSFER),
     "register": (OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET),
-    "counter": (OperationType.READ_COUNTER, OperationType.INCREMENT),
 }
 """The workload's tables, each with its read and then its writes."""
 
@@ -63,13 +49,8 @@ _TABLES = {op_type: table for table, op_types in TABLE_OPERATIONS.items() for op
 CANARY = "canary "
 """A canary query is a READ of the key CANARY + its name."""
 
-BANK_ACCOUNTS = 8
-BANK_BALANCE = 100
-"""The initial balance of each account."""
-
-INSUFFICIENT, MISMATCH = "insufficient", "mismatch"
-PRECONDITION_FAILURES = frozenset({INSUFFICIENT, MISMATCH})
-"""The messages of operations whose precondition was false. They failed, but are not errors."""
+MISMATCH = "mismatch"
+"""The message of a compare-and-set that found another value. It failed, but is not an error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,11 +61,9 @@ class Operation:
         number: unique in the history, in order of invocation.
         client: Jepsen's process. It runs one operation at a time and is retired after an indeterminate one.
         region: the client's region.
-        key: the name of the register, counter, ledger or bank.
-        value: the arguments: APPEND (element,); TRANSFER (from, to, amount); WRITE (new,); COMPARE_AND_SET (old, new);
-            otherwise ().
-        output: READ_LEDGER the elements; READ_BANK the balances by account; READ and READ_COUNTER (value,), or () if
-            unset; INCREMENT (new value,); otherwise ().
+        key: the name of the register or ledger.
+        value: the arguments: APPEND (element,); WRITE (new,); COMPARE_AND_SET (old, new); otherwise ().
+        output: READ_LEDGER the elements; READ (value,), or () if unset; otherwise ().
         invoked: the invocation time (s, monotonic clock of the runner).
         completed: the time of the response or timeout (s).
         code: the error's SQLSTATE, or "".
@@ -126,5 +105,5 @@ class Operation:
 
     @property
     def declined(self) -> bool:
-        """Whether the operation failed only on its precondition: insufficient funds or a compare-and-set mismatch."""
-        return self.result is OperationResult.FAILED and self.message in PRECONDITION_FAILURES
+        """Whether the operation is a compare-and-set that found another value."""
+        return self.result is OperationResult.FAILED and self.message == MISMATCH

@@ -1,4 +1,4 @@
-"""Facts about the database's Kubernetes objects: StatefulSets, pods, volumes, disruption budgets and role bindings."""
+"""Facts about the database's Kubernetes objects: StatefulSets, pods, Services and disruption budgets."""
 
 from __future__ import annotations
 
@@ -18,10 +18,7 @@ class StatefulSet:
         command: that container's `command` and `args`; a shell script is one element.
         service: the headless Service.
         grace: `terminationGracePeriodSeconds`.
-        storage: (name, requested bytes) of each volume claim template.
-        mounts: (volume name, mount path) in the database container.
         variables: literal environment variables in the join list and cluster name. Others may be secret.
-        explicit_class: every volume claim template sets `storageClassName`.
         liveness_timeout: `timeoutSeconds` of the database container's liveness probe; None without one.
     """
 
@@ -34,10 +31,7 @@ class StatefulSet:
     command: tuple[str, ...]
     service: str
     grace: float
-    storage: tuple[tuple[str, int], ...] = ()
-    mounts: tuple[tuple[str, str], ...] = ()
     variables: tuple[tuple[str, str], ...] = ()
-    explicit_class: bool = False
     liveness_timeout: float | None = None
 
 
@@ -51,8 +45,7 @@ class DatabasePod:
         started: that container's start time (RFC 3339); "" if it is not running.
         cpu: the pod's request in millicores, if any.
         memory: the pod's request in bytes, if any.
-        command: as in `StatefulSet`, and so are `mounts` and `variables`.
-        claims: (volume name, PersistentVolumeClaim name).
+        command: as in `StatefulSet`, and so is `variables`.
     """
 
     region: str
@@ -68,31 +61,7 @@ class DatabasePod:
     cpu: int | None = None
     memory: int | None = None
     command: tuple[str, ...] = ()
-    mounts: tuple[tuple[str, str], ...] = ()
     variables: tuple[tuple[str, str], ...] = ()
-    claims: tuple[tuple[str, str], ...] = ()
-
-
-@dataclass(frozen=True)
-class VolumeClaim:
-    """A PersistentVolumeClaim of a database pod. Sizes are in bytes; `size` is None until the claim is bound."""
-
-    region: str
-    namespace: str
-    name: str
-    phase: str
-    requested: int | None
-    size: int | None
-    storage_class: str
-
-
-@dataclass(frozen=True)
-class StorageClass:
-    """A StorageClass of a cluster."""
-
-    region: str
-    name: str
-    default: bool
 
 
 @dataclass(frozen=True)
@@ -114,26 +83,6 @@ class DisruptionBudget:
 
 
 @dataclass(frozen=True)
-class BindingSubject:
-    """A subject of a role binding. `namespace` is "" for users and groups."""
-
-    kind: str
-    namespace: str
-    name: str
-
-
-@dataclass(frozen=True)
-class RoleBinding:
-    """A RoleBinding in the database's namespace, or a ClusterRoleBinding of its service account (`namespace` "")."""
-
-    region: str
-    namespace: str
-    name: str
-    role: str
-    subjects: tuple[BindingSubject, ...]
-
-
-@dataclass(frozen=True)
 class NodeCapacity:
     """A node's allocatable CPU (millicores) and memory (bytes), and the total requests of its non-database pods."""
 
@@ -150,21 +99,14 @@ class Workloads:
     """The fact family "workloads".
 
     Attributes:
-        namespaces: (region, name) of every existing namespace that is named like any region's database namespace.
-        service_accounts: (region, name) of the ServiceAccount of the database pods.
         services: (region, name) of every Service that selects a database pod.
         service_ports: (region, Service, port name, port) of the named TCP ports of those Services.
     """
 
     stateful_sets: tuple[StatefulSet, ...] = ()
     pods: tuple[DatabasePod, ...] = ()
-    claims: tuple[VolumeClaim, ...] = ()
-    storage_classes: tuple[StorageClass, ...] = ()
     budgets: tuple[DisruptionBudget, ...] = ()
-    bindings: tuple[RoleBinding, ...] = ()
     capacities: tuple[NodeCapacity, ...] = ()
-    namespaces: tuple[tuple[str, str], ...] = ()
-    service_accounts: tuple[tuple[str, str], ...] = ()
     services: tuple[tuple[str, str], ...] = ()
     service_ports: tuple[tuple[str, str, str, int], ...] = ()
     gaps: tuple[Gap, ...] = ()

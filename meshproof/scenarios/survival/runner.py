@@ -107,11 +107,10 @@ class QuorumLossError(Exception):
 
 
 class OutageRunner:
-    """Runs any of the given experiments back to back under one shared workload."""
+    """Runs experiments back to back under one shared workload."""
 
-    def __init__(self, context: ExperimentContext, experiments: Iterable[Experiment]) -> None:
+    def __init__(self, context: ExperimentContext) -> None:
         self._context = context
-        self._keys = {experiment: WorkloadKeys.of(experiment.name) for experiment in experiments}
         self._used_keys: list[WorkloadKeys] = []
         self._workload: SqlWorkload | None = None
         self._remark = ""
@@ -151,12 +150,12 @@ class OutageRunner:
         # Do not wait again for a database that did not recover from the last outage.
         _require_healthy(database, database.limits.settle if self._recovered else timedelta(0))
         if self._workload is None:
-            self._remark = database.prepare([key for keys in self._keys.values() for key in keys.all])
+            self._remark = database.prepare()
             names = [region.name for region in context.plan.regions]
             canaries, timeout = database_of(context.plan).canaries, OPERATION_TIMEOUTS[database.engine]
             self._workload = SqlWorkload(database, names, canaries, timeout, context.rate)
         remarks = [self._remark] if self._remark else []
-        keys = self._keys[experiment]
+        keys = WorkloadKeys.of(experiment.name)
         outage = _ExperimentRun(experiment, keys, context, self._workload, remarks, tuple(self._used_keys)).run()
         self._used_keys.append(keys)
         if not exceeds_budget(context.plan, outage):
@@ -198,7 +197,6 @@ class _ExperimentRun:
         started, wall = time.monotonic(), time.time()
         with self._recording() as history:
             samples = context.monitor.start()
-            self._read(history, self._regions[:1], self._keys.initial_reads)
             self._workload.local = self._multi_active
             self._workload.start(self._keys, history)
             self._record_baseline(history)

@@ -1,4 +1,4 @@
-"""Run ledger, bank, register and counter operations, and the user's canary queries, from every region.
+"""Run ledger and register operations, and the user's canary queries, from every region.
 
 Each table has its own client in each region, so that a table that blocks does not delay the others.
 """
@@ -15,14 +15,7 @@ from functools import partial
 from itertools import count, cycle, islice
 from typing import TYPE_CHECKING, TypeAlias
 
-from meshproof.model.facts.operation import (
-    BANK_ACCOUNTS,
-    CANARY,
-    TABLE_OPERATIONS,
-    Operation,
-    OperationResult,
-    OperationType,
-)
+from meshproof.model.facts.operation import CANARY, TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.plan import Canary
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseSession, OperationResponse, SessionError
 
@@ -38,36 +31,17 @@ class WorkloadKeys:
     """The keys of one experiment. They are exclusive to it, so its history contains every write to them."""
 
     ledger: str
-    bank: str
     registers: tuple[str, ...]
-    counters: tuple[str, ...]
 
     @classmethod
     def of(cls, name: str) -> WorkloadKeys:
         """Derive the keys from an experiment's name."""
-        registers = (f"register-{number}-{name}" for number in range(1, 5))
-        counters = (f"counter-{number}-{name}" for number in range(1, 3))
-        return cls(f"ledger-{name}", f"bank-{name}", tuple(registers), tuple(counters))
-
-    @property
-    def all(self) -> tuple[str, ...]:
-        """All keys."""
-        return (self.ledger, self.bank, *self.registers, *self.counters)
-
-    @property
-    def initial_reads(self) -> tuple[tuple[OperationType, str], ...]:
-        """The (operation type, key) reads to run before the workload starts."""
-        return ((OperationType.READ_BANK, self.bank),)
+        return cls(f"ledger-{name}", tuple(f"register-{number}-{name}" for number in range(1, 5)))
 
     @property
     def finals(self) -> tuple[tuple[OperationType, str], ...]:
         """The (operation type, key) reads to run after recovery, one per key."""
-        return (
-            (OperationType.READ_LEDGER, self.ledger),
-            (OperationType.READ_BANK, self.bank),
-            *((OperationType.READ, register) for register in self.registers),
-            *((OperationType.READ_COUNTER, counter) for counter in self.counters),
-        )
+        return ((OperationType.READ_LEDGER, self.ledger), *((OperationType.READ, key) for key in self.registers))
 
 
 SCHEDULE = ("write", "read", "write", "read", "conditional write")
@@ -75,8 +49,6 @@ SCHEDULE = ("write", "read", "write", "read", "conditional write")
 
 A conditional write is followed by one that cannot be declined, which would look like downtime.
 """
-
-MAX_TRANSFER = 5
 
 
 @dataclass(frozen=True)
@@ -284,13 +256,6 @@ class OperationGenerator:
             return op_type, self._keys.ledger, lambda number: (number,)
         if op_type is OperationType.READ_LEDGER:
             return op_type, self._keys.ledger, no_arguments
-        if op_type in (OperationType.TRANSFER, OperationType.READ_BANK):
-            source, target = self._random.sample(range(BANK_ACCOUNTS), 2)
-            amount = self._random.randint(1, MAX_TRANSFER)
-            arguments = (lambda _: (source, target, amount)) if op_type is OperationType.TRANSFER else no_arguments
-            return op_type, self._keys.bank, arguments
-        if op_type in (OperationType.INCREMENT, OperationType.READ_COUNTER):
-            return op_type, self._random.choice(self._keys.counters), no_arguments
         register = self._random.choice(self._keys.registers)
         if op_type is OperationType.READ:
             return op_type, register, no_arguments
@@ -312,5 +277,5 @@ class OperationGenerator:
 
 
 def no_arguments(_number: int) -> tuple[int, ...]:
-    """Return the empty arguments of a read or increment."""
+    """Return the empty arguments of a read."""
     return ()

@@ -44,7 +44,7 @@ from meshproof.probes.database.dialer import Dialer
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from meshproof.probes.database.workload import TABLES, seed_statements
+from meshproof.probes.database.workload import TABLES
 
 T = TypeVar("T")
 
@@ -134,14 +134,12 @@ class CockroachDB:
             errors.append(SessionError(f"{host}: served by node {session.node}, whose locality is not {region}"))
         raise errors[0]
 
-    def prepare(self, keys: Sequence[str]) -> str:
+    def prepare(self) -> str:
         """Recreate the workload database, give each table a range of its own, and wait for up-replication."""
         goal_error, remarks = self._recreate_database(), []
         with closing(self._any_session(self.database)) as session:
             for table in TABLES:
                 session.query(table, within=DDL_TIMEOUT)
-            for statement in seed_statements(keys):
-                session.query(statement.text, statement.values, within=QUERY_TIMEOUT)
             try:
                 for table in TABLE_OPERATIONS:
                     session.query(statements.split_at_start(table), within=DDL_TIMEOUT)

@@ -18,7 +18,7 @@ from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
 from meshproof.probes.database.postgresql.observation import observe, read_placement
-from meshproof.probes.database.workload import TABLES, seed_statements
+from meshproof.probes.database.workload import TABLES
 
 if TYPE_CHECKING:
     from meshproof.model.fleet import Fleet
@@ -58,15 +58,13 @@ class PostgreSQL(PatroniClient):
         self.members.refresh()
         return read_placement(self)
 
-    def prepare(self, keys: Sequence[str]) -> str:
+    def prepare(self) -> str:
         """Recreate the workload tables."""
         self._ensure_database()
         with self.primary_session(self.database) as session:
             session.query(f"DROP TABLE IF EXISTS {', '.join(TABLE_OPERATIONS)}", within=DDL_TIMEOUT)
             for table in TABLES:
                 session.query(table, within=DDL_TIMEOUT)
-            for statement in seed_statements(keys):
-                session.query(statement.text, statement.values, within=DDL_TIMEOUT)
         return ""
 
     def unhealthy_reason(self) -> str:

@@ -7,7 +7,6 @@ from ipaddress import IPv4Address, IPv4Network
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import BgpPeering, Gap, MeshConfiguration, MeshIdentity, NodeOverride
-from meshproof.probes.observers.dns.resolution import observe_forwards
 from meshproof.probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -19,7 +18,7 @@ TUNNEL_SOURCES_VARIABLE = "FELIX_EXTERNALNODESCIDRLIST"
 
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
-    """Read the BGP settings, node overrides, BGPPeers and DNS forwarders of every region."""
+    """Read the BGP settings, node overrides and BGPPeers of every region."""
     identities: list[MeshIdentity] = []
     overrides: list[NodeOverride] = []
     peerings: list[BgpPeering] = []
@@ -28,10 +27,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
         identities += result.identities
         overrides += result.node_overrides
         peerings += result.peerings
-    forwards, dns_gaps = observe_forwards(mesh)
-    return MeshConfiguration(
-        tuple(identities), tuple(overrides), tuple(peerings), forwards, tuple(gaps), dns_gaps=dns_gaps
-    )
+    return MeshConfiguration(tuple(identities), tuple(overrides), tuple(peerings), tuple(gaps))
 
 
 def read_configuration(cluster: Cluster) -> MeshConfiguration:

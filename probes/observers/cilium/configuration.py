@@ -8,7 +8,6 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, MeshConfiguration, MeshIdentity
 from meshproof.model.fleet import Capability
 from meshproof.probes.observers.cilium.api import config_map, list_agents, query_agent
-from meshproof.probes.observers.dns.resolution import observe_forwards
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -18,7 +17,7 @@ MAX_AGENTS_QUERIED = 3
 
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
-    """Read the configured cluster name and id, those of a running agent if they differ, and DNS forwarding rules."""
+    """Read the configured cluster name and id, and those of a running agent if they differ."""
     identities: list[MeshIdentity] = []
     gaps: list[Gap] = []
     may_exec = Capability.CNI_AGENTS in mesh.fleet.effective_capabilities
@@ -26,8 +25,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
         lambda cluster: _identities(cluster, may_exec=may_exec), gaps, "cluster name and id"
     ).values():
         identities += result
-    forwards, dns_gaps = observe_forwards(mesh)
-    return MeshConfiguration(tuple(identities), dns_forwards=forwards, gaps=tuple(gaps), dns_gaps=dns_gaps)
+    return MeshConfiguration(tuple(identities), gaps=tuple(gaps))
 
 
 def _identities(cluster: Cluster, *, may_exec: bool) -> list[MeshIdentity]:

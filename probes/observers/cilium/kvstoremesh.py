@@ -24,7 +24,7 @@ from meshproof.model.facts import Gap, RemoteClusterConfig
 from meshproof.model.plan import mesh_name
 from meshproof.probes.observers.cilium.api import CliOutput, cilium_pods
 from meshproof.probes.observers.cilium.settings import CONFIG_DIR, KvstoreConfig, host_aliases, resolve_endpoint
-from meshproof.probes.observers.tls.handshakes import fingerprint, load_certificates
+from meshproof.probes.observers.tls.handshakes import load_certificates
 from meshproof.probes.runtime.mesh import Mesh
 
 SELECTOR = "k8s-app=clustermesh-apiserver"
@@ -165,7 +165,6 @@ def _agent_configs(
             port=port,
             addresses=addresses or resolved,
             credentials=("ca",) * bool(report.ca_serials) + ("certificate", "key") * bool(report.client_serials),
-            trusted=tuple(map(fingerprint, trusted)),
         )
         yield KvstoreConfig(
             fact,

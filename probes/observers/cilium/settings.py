@@ -19,7 +19,7 @@ from meshproof.kube.cluster import KubeObject
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import RemoteClusterConfig
 from meshproof.probes.observers.cilium.api import AgentPod
-from meshproof.probes.observers.tls.handshakes import fingerprint, load_certificates
+from meshproof.probes.observers.tls.handshakes import load_certificates
 
 CONFIG_DIR = "/var/lib/cilium/clustermesh"
 READ_SETTINGS = (
@@ -98,7 +98,7 @@ def _parse_config(
     file_names = {kind: PurePosixPath(str(content[key])).name for key, kind in CREDENTIALS.items() if content.get(key)}
     ca_bundle = files.get(file_names.get("ca", ""), "")
     try:
-        trusted = tuple(fingerprint(certificate) for certificate in load_certificates(ca_bundle))
+        load_certificates(ca_bundle)
     except ValueError as error:
         raise CiliumParseError(f"{CONFIG_DIR}/{file_names.get('ca')}: {error}") from error
     for endpoint in content.get("endpoints") or ():
@@ -111,7 +111,6 @@ def _parse_config(
                 port=port,
                 addresses=addresses,
                 credentials=tuple(kind for kind, file in file_names.items() if file in files),
-                trusted=trusted,
             ),
             f"{CONFIG_DIR}/{remote}",
             ca_bundle,

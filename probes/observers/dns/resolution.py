@@ -29,7 +29,6 @@ from meshproof.model.facts import (
     DatabaseService,
     Dns,
     DnsConfiguration,
-    DnsForward,
     DnsFrontend,
     DnsResponse,
     DnsServer,
@@ -193,22 +192,6 @@ def merge_objects(by_region: Mapping[str, DnsObjects]) -> Dns:
     )
 
 
-def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...]]:
-    """Return the forwarded zones of every region, and a gap for each unreadable Corefile."""
-    forwards: list[DnsForward] = []
-    gaps: list[Gap] = []
-
-    def read(cluster: Cluster) -> DnsConfiguration:
-        return read_configuration(
-            cluster, find_cluster_dns(cluster, mesh.fleet.plan.region(cluster.region).dns_address)
-        )
-
-    for region, config in mesh.observe_regions(read, gaps, "DNS configuration").items():
-        rules = zone_forwards(load_configuration(config))
-        forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)
-    return tuple(forwards), tuple(gaps)
-
-
 def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     """Read a cluster's DNS and database objects. Raises ApiError if they cannot be listed."""
     database = database_of(plan)
@@ -328,7 +311,6 @@ def read_server(region: str, pod: KubeObject, errors: tuple[str, ...]) -> DnsSer
         sum(state.get("restartCount", 0) for state in states),
         errors,
         next((image_tag(image) for image in images if "coredns" in image), ""),
-        kube_dns=bool(kube_dns_domain(pod)),
     )
 
 
@@ -491,11 +473,6 @@ def build_queries(
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
             name = f"absent-{nonce}-{protocol.value}.{zone}"
             yield local(QueryPurpose.ABSENT, name, other.name, protocol=protocol)
-        address = next((each.address for each in facts.servers if each.region == other.name and each.address), None)
-        if address and other.cluster_domain == client.cluster_domain:
-            yield local(
-                QueryPurpose.PRIVATE, by_region[other.name].dns.endpoint_name(address, other.cluster_domain), other.name
-            )
     yield from _direct_queries(plan, facts, region, f"absent-{nonce}")
 
 

@@ -8,20 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from meshproof.analysis.formation.members import database_of, member_of
-from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, expanded_start, try_parse_start
-from meshproof.kube.database import (
-    certificate_folder,
-    database_container,
-    select_database_pods,
-)
+from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
-from meshproof.model.fleet import Capability
 from meshproof.probes.database import large_rows
 from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.observers.formation.workloads import read_pod
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.tls.secrets import read_ca_bundle
 from meshproof.probes.runtime.mesh import Mesh
@@ -30,7 +22,7 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 
 @observer("database", phase=Phase.IMMEDIATE, needs_database=True, needs=["probe-pods", "database-ca"])
 def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
-    """Collect the database's status and, for CockroachDB, the result of a second init.
+    """Collect the database's status.
 
     Results from a failing tunnel are discarded, because its errors would be attributed to the database.
 
@@ -50,9 +42,7 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
                 raise ExecFailed(failure)
         return replace(facts, large_rows=tuple(check_own_throughput(mesh, probe_set, row) for row in facts.large_rows))
 
-    facts = mesh.cluster(mesh.regions[0]).policy.call(attempt)
-    may_init = {Capability.DATABASE, Capability.SECRETS} <= mesh.fleet.effective_capabilities
-    return probe_second_init(mesh, facts) if may_init and facts.engine == COCKROACHDB else facts
+    return mesh.cluster(mesh.regions[0]).policy.call(attempt)
 
 
 def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
@@ -83,7 +73,7 @@ def observe_without_login(mesh: Mesh, tunnels: Tunnels) -> Database:
 
     plan, members = database_of(mesh.fleet.plan), member_cache(mesh)
     members.refresh()
-    parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways", "init")
+    parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")
     facts = Database(plan.engine, pods=members.pods, gaps=(Gap("", "SQL queries", "needs database.access", parts),))
     with TemporaryDirectory() as folder:
         ca_file = Path(folder, "ca.crt")
@@ -94,31 +84,3 @@ def observe_without_login(mesh: Mesh, tunnels: Tunnels) -> Database:
         counts, _, gaps = client.metrics(members)
         health = client.health(members, console.HEALTH, console.READY)
     return replace(facts, health=health, counts=counts, gaps=(*facts.gaps, *gaps))
-
-
-def probe_second_init(mesh: Mesh, facts: Database) -> Database:
-    """Add the result of running `cockroach init` against a live node.
-
-    No other pod is ever used: one that has not joined would accept the command and form a second cluster.
-    """
-    from meshproof.probes.database.cockroachdb.init import ClientContainer, find_client_containers, try_init
-
-    plan, database = mesh.fleet.plan, database_of(mesh.fleet.plan)
-    live = (member_of(plan, node) for node in facts.nodes if node.live)
-    member = next(filter(None, live), None)
-    try:
-        if member is None:
-            raise ProbeError("no planned pod is reported as a live node")
-        cluster = mesh.cluster(member.region)
-        pods = cluster.items(f"/api/v1/namespaces/{database.namespace(member.region)}/pods")
-        members = select_database_pods(cluster, database, pods)
-    except ProbeError as error:
-        return replace(facts, gaps=(*facts.gaps, Gap.of("", "a second init", error, ("init",))))
-    own, cluster_name = ClientContainer(member.pod, database.service, database.certificate_folder), ""
-    for pod in (pod for pod in members if pod["metadata"]["name"] == member.pod):
-        container, fact = database_container(pod["spec"], database), read_pod(member.region, pod, database)
-        own = ClientContainer(member.pod, container["name"], certificate_folder(container, database))
-        if try_parse_start(fact.command) and (start := expanded_start(fact.command, dict(fact.variables))):
-            cluster_name = start.value(CLUSTER_NAME)
-    client = next(find_client_containers((pod for pod in pods if pod not in members), database), own)
-    return replace(facts, init=(try_init(cluster, member, database, client, cluster_name),))

@@ -21,7 +21,6 @@ from meshproof.kube.database import (
 from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.plan import DatabasePlan, Engine
-from meshproof.probes.observers.formation.workloads import account_of
 
 
 def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
@@ -41,7 +40,7 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
             engine=cast(Engine, engine),
             ports=_ports(container),
             replicas=len(members),
-            service_account=account_of(members[0]),
+            service_account=members[0]["spec"].get("serviceAccountName") or "default",
             certificate_folder=certificate_folder(container, plan),
             operator=_operator(pods, metadata["namespace"]) if _has_operator(cluster, members[0]) else None,
         )

@@ -6,7 +6,6 @@ Each kind is listed separately, so that a missing RBAC permission affects only t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import replace
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
@@ -16,36 +15,26 @@ from meshproof.kube.database import (
     command_of,
     database_container,
     list_database_pods,
-    select_database_pods,
     service_selects,
 )
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import (
-    BindingSubject,
     DatabasePod,
     DisruptionBudget,
     Gap,
-    RoleBinding,
     StatefulSet,
-    StorageClass,
-    VolumeClaim,
     Workloads,
 )
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import DatabasePlan
-from meshproof.model.quantity import parse_bytes, pod_requests
+from meshproof.model.quantity import pod_requests
 from meshproof.probes.observers.formation.capacity import CPU, MEMORY, read_node_capacities
 from meshproof.probes.observers.observer import merge_facts, observer
 from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.permissions import RBAC_GROUP, RbacRule, RbacScope
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
-RBAC = "/apis/rbac.authorization.k8s.io/v1"
-DEFAULT_CLASS = (
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-)
 DEFAULT_GRACE_S = 30.0
 """The default of `terminationGracePeriodSeconds`."""
 
@@ -53,12 +42,8 @@ DEFAULT_GRACE_S = 30.0
 def _rules(scope: RbacScope) -> Iterator[RbacRule]:
     if not scope.has(Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD):
         return
-    purpose = "to read the database's workloads, volumes and role bindings"
-    for group, kind in (("apps", "statefulsets"), ("", "persistentvolumeclaims"), ("policy", "poddisruptionbudgets")):
-        yield RbacRule("list", group, kind, scope.database_namespace, purpose)
-    yield RbacRule("list", RBAC_GROUP, "rolebindings", scope.database_namespace, purpose)
-    yield RbacRule("list", RBAC_GROUP, "clusterrolebindings", None, purpose)
-    yield RbacRule("list", "storage.k8s.io", "storageclasses", None, purpose)
+    for group, kind in (("apps", "statefulsets"), ("policy", "poddisruptionbudgets")):
+        yield RbacRule("list", group, kind, scope.database_namespace, "to read the database's workloads")
 
 
 @observer("workloads", needs_database=True, needs=(), rbac=_rules)
@@ -66,23 +51,18 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
     """List all kinds in all clusters concurrently. API errors become gaps."""
     plan = mesh.fleet.plan
     database = database_of(plan)
-    names = sorted({database.namespace(region.name) for region in plan.regions})
-    readers: dict[tuple[str, ...], Callable[[Cluster], Workloads]] = {
-        ("stateful_sets",): lambda cluster: read_stateful_sets(cluster, database),
-        ("pods", "service_accounts"): lambda cluster: read_pods_and_accounts(cluster, database),
-        ("services",): lambda cluster: read_services(cluster, database),
-        ("capacities",): lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
-        ("claims",): lambda cluster: read_claims(cluster, database),
-        ("storage_classes",): read_storage_classes,
-        ("budgets",): lambda cluster: read_budgets(cluster, database),
-        ("bindings",): lambda cluster: read_bindings(cluster, database),
-        ("namespaces",): lambda cluster: read_namespaces(cluster, names),
+    readers: dict[str, Callable[[Cluster], Workloads]] = {
+        "stateful_sets": lambda cluster: read_stateful_sets(cluster, database),
+        "pods": lambda cluster: Workloads(pods=read_pods(cluster, database)),
+        "services": lambda cluster: read_services(cluster, database),
+        "capacities": lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
+        "budgets": lambda cluster: read_budgets(cluster, database),
     }
-    tasks = [(region, parts) for region in mesh.regions for parts in readers]
+    tasks = [(region, part) for region in mesh.regions for part in readers]
     results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
     gaps = [
-        Gap.of(region, f"{' and '.join(parts)} of the database".replace("_", " "), result, parts)
-        for (region, parts), result in results
+        Gap.of(region, f"{part} of the database".replace("_", " "), result, (part,))
+        for (region, part), result in results
         if isinstance(result, ProbeError)
     ]
     return merge_facts(
@@ -103,7 +83,6 @@ def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> S
     metadata, spec = obj["metadata"], obj["spec"]
     template = spec["template"]["spec"]
     container = database_container(template, database)
-    claims = spec.get("volumeClaimTemplates") or []
     command = command_of(container)
     return StatefulSet(
         region,
@@ -115,10 +94,7 @@ def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> S
         command=command,
         service=spec.get("serviceName") or "",
         grace=float(template.get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)),
-        storage=tuple((claim["metadata"]["name"], _requested_storage(claim) or 0) for claim in claims),
-        mounts=_mounts(container),
         liveness_timeout=container["livenessProbe"].get("timeoutSeconds", 1) if "livenessProbe" in container else None,
-        explicit_class=all("storageClassName" in claim["spec"] for claim in claims),
         variables=join_variables(command, _literal_environment(container, metadata["namespace"])),
     )
 
@@ -137,26 +113,9 @@ def _literal_environment(container: KubeObject, namespace: str) -> dict[str, str
     return values
 
 
-# --- pods ---------------------------------------------------------------------------------------------------------
-
-
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
     """Read the database's pods. Raises ApiError."""
-    return read_pods_and_accounts(cluster, database).pods
-
-
-def read_pods_and_accounts(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """Read the database's pods and the names of their ServiceAccounts. Raises ApiError."""
-    pods = list_database_pods(cluster, database)
-    return Workloads(
-        pods=tuple(read_pod(cluster.region, pod, database) for pod in pods),
-        service_accounts=tuple(sorted({(cluster.region, account_of(pod)) for pod in pods})),
-    )
-
-
-def account_of(pod: KubeObject) -> str:
-    """Return the name of a pod's ServiceAccount."""
-    return pod["spec"].get("serviceAccountName") or "default"
+    return tuple(read_pod(cluster.region, pod, database) for pod in list_database_pods(cluster, database))
 
 
 def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
@@ -173,10 +132,6 @@ def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
             if port.get("name") and port.get("protocol", "TCP") == "TCP"
         ),
     )
-
-
-def _mounts(container: KubeObject) -> tuple[tuple[str, str], ...]:
-    return tuple((mount["name"], mount["mountPath"]) for mount in container.get("volumeMounts") or ())
 
 
 def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePod:
@@ -201,62 +156,8 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
         cpu=requests.get(CPU),
         memory=requests.get(MEMORY),
         command=command_of(container),
-        mounts=_mounts(container),
         variables=join_variables(command_of(container), _literal_environment(container, metadata["namespace"])),
-        claims=tuple(
-            (volume["name"], volume["persistentVolumeClaim"]["claimName"])
-            for volume in spec.get("volumes") or ()
-            if "persistentVolumeClaim" in volume
-        ),
     )
-
-
-# --- volumes, budgets, RBAC, namespaces ---------------------------------------------------------------------------
-
-
-def read_claims(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """Read the PersistentVolumeClaims of the database's pods. Raises ApiError."""
-    namespace = database.namespace(cluster.region)
-    items = cluster.items(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims")
-    used = {claim for pod in read_pods(cluster, database) for _, claim in pod.claims}
-    own = (obj for obj in items if obj["metadata"]["name"] in used or _is_member_claim(obj, database))
-    return Workloads(claims=tuple(read_claim(cluster.region, obj) for obj in own))
-
-
-def _is_member_claim(claim: KubeObject, database: DatabasePlan) -> bool:
-    """Match the name TEMPLATE-STATEFULSET-ORDINAL."""
-    stem, _, ordinal = claim["metadata"]["name"].rpartition("-")
-    return bool(stem.endswith(f"-{database.service}") and ordinal.isdigit())
-
-
-def read_claim(region: str, obj: KubeObject) -> VolumeClaim:
-    """Convert a PersistentVolumeClaim object to a fact."""
-    status, spec = obj.get("status") or {}, obj["spec"]
-    size = (status.get("capacity") or {}).get("storage")
-    return VolumeClaim(
-        region,
-        obj["metadata"]["namespace"],
-        obj["metadata"]["name"],
-        phase=status.get("phase") or "Pending",
-        requested=_requested_storage(obj),
-        size=None if size is None else parse_bytes(size),
-        storage_class=spec.get("storageClassName") or "",
-    )
-
-
-def read_storage_classes(cluster: Cluster) -> Workloads:
-    """Read the cluster's StorageClasses. Raises ApiError."""
-    return Workloads(
-        storage_classes=tuple(
-            StorageClass(cluster.region, obj["metadata"]["name"], default=_is_default(obj))
-            for obj in cluster.items("/apis/storage.k8s.io/v1/storageclasses")
-        )
-    )
-
-
-def _is_default(storage_class: KubeObject) -> bool:
-    annotations = storage_class["metadata"].get("annotations") or {}
-    return any(annotations.get(name) == "true" for name in DEFAULT_CLASS)
 
 
 def read_budgets(cluster: Cluster, database: DatabasePlan) -> Workloads:
@@ -293,43 +194,3 @@ def _matches(term: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
         "Exists": key in labels,
         "DoesNotExist": key not in labels,
     }[term["operator"]]
-
-
-def read_bindings(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """Read the namespace's RoleBindings and the ClusterRoleBindings of the ServiceAccount's name. Raises ApiError."""
-    namespace, pods = database.namespace(cluster.region), cluster.items("/api/v1/pods")
-    names = {database.service_account, *map(account_of, select_database_pods(cluster, database, pods))} - {"default"}
-    # A ServiceAccount of the same name that pods of another namespace use belongs to another installation.
-    foreign = {(pod["metadata"]["namespace"], account_of(pod)) for pod in pods} - {(namespace, name) for name in names}
-    bindings = [
-        read_binding(cluster.region, obj) for obj in cluster.items(f"{RBAC}/namespaces/{namespace}/rolebindings")
-    ]
-    for obj in cluster.items(f"{RBAC}/clusterrolebindings"):
-        binding = read_binding(cluster.region, obj)
-        named = (each for each in binding.subjects if each.kind == "ServiceAccount" and each.name in names)
-        if subjects := tuple(each for each in named if (each.namespace, each.name) not in foreign):
-            bindings.append(replace(binding, subjects=subjects))
-    return Workloads(bindings=tuple(bindings))
-
-
-def read_binding(region: str, obj: KubeObject) -> RoleBinding:
-    """Convert a RoleBinding or ClusterRoleBinding object to a fact."""
-    metadata = obj["metadata"]
-    subjects = [
-        BindingSubject(subject.get("kind") or "", subject.get("namespace") or "", subject["name"])
-        for subject in obj.get("subjects") or ()
-    ]
-    return RoleBinding(
-        region, metadata.get("namespace") or "", metadata["name"], obj["roleRef"]["name"], tuple(subjects)
-    )
-
-
-def read_namespaces(cluster: Cluster, names: Iterable[str]) -> Workloads:
-    """Return those of the named namespaces that exist in the cluster. Raises ApiError."""
-    existing = [name for name in names if cluster.has_namespace(name)]
-    return Workloads(namespaces=tuple((cluster.region, name) for name in existing))
-
-
-def _requested_storage(claim: KubeObject) -> int | None:
-    request = ((claim["spec"].get("resources") or {}).get("requests") or {}).get("storage")
-    return None if request is None else parse_bytes(request)

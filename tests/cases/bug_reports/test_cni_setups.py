@@ -140,7 +140,7 @@ def test_calico_vxlan_without_bgp():
     mesh.update_regions(as_number=None, route_reflectors=None, cluster_id=None)
     mesh.routing = Routing((), ())
     mesh.update("configuration", "identities", as_number=64512, advertised_service_cidrs=())
-    mesh.set("configuration", peerings=(), node_overrides=(), dns_forwards=())
+    mesh.set("configuration", peerings=(), node_overrides=())
     mesh.set("addressing", pools=(pool for pool in mesh.addressing.pools if not pool.disabled))
     services = {region.service_cidr for region in mesh.plan.regions}
     mesh.set("forwarding", routes=(route for route in mesh.forwarding.routes if route.prefix not in services))
@@ -176,7 +176,7 @@ def test_cilium_native_routing():
     mesh.set("forwarding", routes=(route for route in mesh.forwarding.routes if route.protocol != "cilium"))
     mesh.update("addressing", "pools", encapsulation="none", encapsulation_mode="never")
     mesh.update("components", "datapaths", routing="native", encapsulation="none", not_masqueraded=mesh.plan.pod_cidrs)
-    assert mesh.failures() == {"NET-ROUTE-009": "violated"}, "the recorded VNets have no routes for pod CIDRs"
+    assert mesh.failures() == {"NET-ROUTE-008": "violated"}, "the recorded VNets have no routes for pod CIDRs"
     mesh.blackhole(mesh.addressing.blocks[-1].cidr)
     assert mesh.outcome("NET-ROUTE-008") == "violated"
 
@@ -272,7 +272,7 @@ def test_absence_of_cleartext_needs_both_controls(change, outcome):
     first, *rest = (EncryptionCapture(path.source, path.target, True, False, True) for path in mesh.mtu.paths)
     mesh.encapsulation = EncapsulationFacts(encryption=(replace(first, **change), *rest))
     assert mesh.outcome("NET-MTU-012") == outcome
-    assert not mesh.failures("NET-MTU-004", "NET-MTU-005")
+    assert not mesh.failures("NET-MTU-004")
 
 
 def test_only_routes_that_a_rule_selects_are_read():

@@ -2,8 +2,8 @@ what: One namespace name, a domain per cluster, random pod names, a join Service
   ConfigMap. The pod spec is assumed.
 source: https://github.com/cockroachdb/helm-charts at 1a770b4, cockroachdb-parent/charts/operator/manifests/examples/crdb/multi-region.yaml
 kind: database
-right: {DB-FORM-001: met, DB-FORM-003: met, DB-FORM-004: met, DB-FORM-007: met, DB-FORM-008: met, DB-FORM-016: met, DB-FORM-021: met,
-  DB-FORM-023: met, SEC-TLS-003: met, SEC-TLS-004: met, SEC-TLS-006: met, SEC-TLS-007: met, SEC-TLS-009: met, SEC-TLS-010: met}
+right: {DB-FORM-001: met, DB-FORM-003: met, DB-FORM-004: met, DB-FORM-007: met, DB-FORM-008: met, SEC-TLS-003: met,
+  SEC-TLS-004: met, SEC-TLS-006: met, SEC-TLS-007: met, SEC-TLS-009: met, SEC-TLS-010: met}
 environment:
   regions:
     - {name: east, node_cidr: 10.1.1.0/24, pod_cidr: 192.168.0.0/18, service_cidr: 172.21.0.0/16, node_count: 3, as_number: 64512, cluster_domain: cluster.east}

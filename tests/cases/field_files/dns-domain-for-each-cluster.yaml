@@ -2,7 +2,7 @@ what: 'The vendor''s present recipe: one namespace name everywhere, a domain for
 source: https://github.com/cockroachdb/helm-charts at a26cc90 (chart 21.0.1), examples/cockroachdb-operator/multi-region-values.yaml
   and tests/e2e/coredns/coredns.go
 kind: dns
-right: {NET-DNS-001: met, NET-DNS-003: met, NET-DNS-005: met}
+right: {NET-DNS-001: met, NET-DNS-005: met}
 environment:
   regions:
   - {name: east, node_cidr: 10.1.1.0/24, pod_cidr: 192.168.0.0/18, service_cidr: 172.21.0.0/16, node_count: 3, as_number: 64512, cluster_domain: east.mesh}

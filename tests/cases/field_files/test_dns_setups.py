@@ -229,7 +229,7 @@ def test_records_of_pods_with_random_names(case, pod_name, service_name, missing
         for query in build_queries(plan, region, listed, databases=True)
         if query.purpose.value in ("database-pod", "database-members")
     )
-    for requirement in ("NET-DNS-006", "NET-DNS-008"):
+    for requirement in "NET-DNS-006":
         assert judge(requirement, plan, SimpleNamespace(dns=replace(facts, responses=responses)))[0] == outcome
 
 

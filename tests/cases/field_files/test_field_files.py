@@ -23,7 +23,16 @@ from meshproof.analysis.policy import model
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.read import ApiObject, world_from
 from meshproof.cli.main import main
-from meshproof.model.facts import Database, DatabaseNode, DatabasePort, Gap, PresentedChain, ProbeEndpoint, Tls
+from meshproof.model.facts import (
+    Database,
+    DatabaseNode,
+    DatabasePort,
+    Gap,
+    HealthResponse,
+    PresentedChain,
+    ProbeEndpoint,
+    Tls,
+)
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.observers.database_pods import list_members
 from meshproof.probes.observers.dns.resolution import build_queries, list_dns, merge_objects, read_dns_response
@@ -114,7 +123,10 @@ def self_report(clusters):
         )
         for n, (case, pod) in enumerate(((each.case, pod) for each in clusters for pod in each.database_pods), 1)
     )
-    return Database("cockroachdb", regions=tuple(sorted({node.region for node in nodes})), nodes=nodes)
+    pods = tuple((each.region, pod) for each in clusters for pod in each.database_pods)
+    health = tuple(HealthResponse(region, pod, "/health", 200) for region, pod in pods)
+    regions = tuple(sorted({node.region for node in nodes}))
+    return Database("cockroachdb", regions=regions, nodes=nodes, pods=pods, health=health)
 
 
 def handshake(plan, cluster):
@@ -183,9 +195,9 @@ def test_field_file(case):
 @pytest.mark.parametrize(
     ("kind", "area", "numbers"),
     [
-        (dns, "NET-DNS", (1, 2, 3, 4, 5, 11, 14, 16)),
-        (database, "DB-FORM", (1, 3, 4, 7, 8, 9, 15, 16, 17, 20, 21, 23)),
-        (database, "SEC-TLS", (3, 4, 6, 7, 8, 9, 10, 11, 12)),
+        (dns, "NET-DNS", (1, 2, 4, 5, 11, 14, 16)),
+        (database, "DB-FORM", (1, 3, 4, 7, 8, 9, 15, 17, 20)),
+        (database, "SEC-TLS", (3, 4, 6, 7, 8, 9, 10, 12)),
     ],
 )
 def test_base_case_is_healthy(kind, area, numbers):

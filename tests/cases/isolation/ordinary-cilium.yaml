@@ -3,7 +3,8 @@ source: Cilium's manual (policy language, policy enforcement modes, identity-rel
 recording: azure-cilium
 recorded policies: false
 cilium: 1.19.4
-right: {ingress: met, egress: met, internal: met, NET-POL-003: met, NET-POL-004: met, NET-POL-014: met, NET-POL-019: met, NET-POL-020: met}
+right: {ingress: met, egress: met, internal: met, NET-POL-003: met, NET-POL-004: met, NET-POL-014: met,
+  NET-POL-019: met}
 objects:
   ConfigMap kube-system/cilium-config:
     data: {policy-default-local-cluster: 'true'}
@@ -46,7 +47,7 @@ variants:
       NetworkPolicy <ns>/database:
         apiVersion: networking.k8s.io/v1
         spec: {podSelector: *database, policyTypes: [Ingress, Egress], ingress: [{from: [{podSelector: *database}], ports: [{port: 26257}]}]}
-    right: {ingress: met, NET-POL-004: met, NET-POL-014: met, NET-POL-019: not-applicable, NET-POL-020: not-applicable}
+    right: {ingress: met, NET-POL-004: met, NET-POL-014: met, NET-POL-019: not-applicable}
   kubernetes-policy-turned-off:
     objects:
       <<: *kubernetes

@@ -16,12 +16,12 @@ from tests.unit.analysis.world import network
 @pytest.mark.parametrize(
     ("effect", "unrelated", "related"),
     [
-        ("NET-DNS-007", "NET-POD-013", "NET-POD-003"),
+        ("NET-DNS-007", "NET-POD-013", "NET-POD-002"),
         ("NET-DNS-006", "NET-MTU-001", "NET-ROUTE-011"),
         ("DB-FORM-018", "SEC-TLS-002", "SEC-TLS-012"),
-        ("DB-FORM-012", "NET-POL-006", "NET-POL-005"),
-        ("DB-FORM-019", "NET-POD-012", "SEC-TLS-002"),
-        ("NET-POD-001", "NET-ROUTE-002", "NET-ROUTE-005"),
+        ("DB-FORM-011", "NET-POL-005"),
+        ("DB-FORM-004", "NET-POD-012", "SEC-TLS-002"),
+        ("NET-POD-002", "NET-ROUTE-002", "NET-ROUTE-005"),
         ("NET-POD-002", "NET-ROUTE-011", "NET-ROUTE-008"),
         ("NET-POL-011", "NET-UNDR-002", "NET-POL-014"),
     ],
@@ -39,7 +39,7 @@ def test_network_faults_do_not_explain_configuration_faults(effect, other):
 
 
 def test_packet_loss_explains_missing_measurements():
-    assert find_causes(violation("NET-POD-007"), [violation("NET-POD-001")]) == ("NET-POD-001",)
+    assert find_causes(violation("NET-POD-007"), [violation("NET-POD-002")]) == ("NET-POD-002",)
 
 
 EAST_1, EAST_2, WEST = map(RegionRef, ("us-east-1", "us-east-2", "us-west-1"))
@@ -62,7 +62,7 @@ A, B, C, D, WEST_A, _ = (NodeRef(*node) for node in NODES)
 )
 def test_route_fault_explains_only_matching_paths(route, pods, linked):
     leaves = {NodeRef(*node).location.places[0] for node in NODES}
-    cause, effect = located("NET-ROUTE-008", route, leaves=leaves), located("NET-POD-001", pods, leaves=leaves)
+    cause, effect = located("NET-ROUTE-008", route, leaves=leaves), located("NET-POD-002", pods, leaves=leaves)
     assert bool(find_causes(effect, [cause, effect])) is linked
 
 

@@ -17,8 +17,7 @@ from meshproof.model.plan import DATABASE, Waiver
 from meshproof.model.verdict import Outcome
 from meshproof.model.waivers import apply_waivers
 from meshproof.suites.policy.test_allowed import (
-    test_database_pods_reach_each_other_on_the_console_port,
-    test_database_pods_reach_each_other_on_the_sql_port,
+    test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
 )
 from meshproof.suites.policy.test_denied import (
@@ -32,8 +31,7 @@ from tests.unit.analysis.policy.judges.policy_world import EAST, MIDDLE, PARTICI
 
 DENY_JUDGES = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
 ALLOW_JUDGES = (
-    test_database_pods_reach_each_other_on_the_sql_port,
-    test_database_pods_reach_each_other_on_the_console_port,
+    test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
     test_policy_applies_to_changed_pods,
 )
@@ -162,7 +160,7 @@ def test_static_network_sets_are_inconclusive(judge):
 
 def test_missing_database_network_set_is_violated():
     policies = world.without(facts(), "objects", lambda item: item.name == f"cockroachdb-of-{WEST}")
-    assert test_database_pods_reach_each_other_on_the_sql_port(PLAN, policies, unlisted()).outcome is Outcome.VIOLATED
+    assert test_database_pods_reach_peers_and_dependencies(PLAN, policies, unlisted()).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize("while_probing", [False, True])

@@ -14,7 +14,7 @@ from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico.components import read_datapath
 from meshproof.scenarios.pod_churn import PodChurn
-from meshproof.suites.mtu.test_encapsulation import test_no_pod_address_in_outer_headers
+from meshproof.suites.mtu.test_encapsulation import check_encapsulated
 from meshproof.suites.routing.test_convergence import claim_and_release, find_borrowable_address
 from tests.cases.real_calico.captured_mesh import EAST, NODES, OHIO, PLAN, SYNTHETIC, capture, mesh
 from tests.topologies import vary
@@ -51,7 +51,7 @@ def with_pod(world, node):
 def test_healthy_mesh_is_met(ip_route):
     world = mesh(ip_route)
     routing = {name for name in JUDGES if name.startswith("NET-ROUTE")} - {"NET-ROUTE-004"}
-    others = {"NET-ADDR-003", "NET-ADDR-005", "NET-ADDR-009", "NET-ADDR-010", "NET-ADDR-011", "MESH-CP-015"}
+    others = {"NET-ADDR-005", "NET-ADDR-006", "NET-ADDR-010", "MESH-CP-015"}
     assert {name for name in routing | others if outcome(name, world) is not MET} == set()
 
 
@@ -142,7 +142,7 @@ def test_only_owner_may_advertise_prefix(prefix, node, expected):
     assert outcome("NET-ROUTE-016", advertised(mesh(), prefix, node)) is expected
 
 
-@pytest.mark.parametrize("requirement", ["NET-ROUTE-009", "NET-ROUTE-016"])
+@pytest.mark.parametrize("requirement", ["NET-ROUTE-008", "NET-ROUTE-016"])
 def test_borrowed_address_routes_to_hosting_node(requirement):
     world = advertised(advertised(mesh("ip-route-host-routes.txt"), BORROWED, "r1n0"), CLUSTER_IP, "r2n1")
     (captured,) = (route for route in world.forwarding.routes if route.prefix == network(BORROWED))
@@ -165,7 +165,7 @@ def test_borrowed_address_routes_to_hosting_node(requirement):
 
 
 @pytest.mark.parametrize(
-    ("requirement", "prefix"), [("NET-ROUTE-009", "192.168.69.0/26"), ("NET-ROUTE-011", "172.21.0.0/16")]
+    ("requirement", "prefix"), [("NET-ROUTE-008", "192.168.69.0/26"), ("NET-ROUTE-011", "172.21.0.0/16")]
 )
 def test_unencapsulated_route_uses_bgp_next_hop(requirement, prefix):
     world = mesh("ip-route-unencapsulated.txt", encapsulation=Encapsulation.NONE)
@@ -180,7 +180,7 @@ def test_unencapsulated_route_uses_bgp_next_hop(requirement, prefix):
     assert outcome(requirement, mesh("ip-route-unencapsulated.txt")) is VIOLATED
 
 
-@pytest.mark.parametrize("requirement", ["NET-POD-007", "NET-ROUTE-010", "NET-ROUTE-015"])
+@pytest.mark.parametrize("requirement", ["NET-POD-007", "NET-ROUTE-008", "NET-ROUTE-015"])
 def test_tunnel_requirements_need_encapsulation(requirement):
     assert outcome(requirement, mesh(encapsulation=Encapsulation.NONE)) is Outcome.NOT_APPLICABLE
 
@@ -214,7 +214,7 @@ def test_cross_subnet_verdict_ignores_local_traffic(declared, traffic, expected)
     wire = on_wire.build_facts(captures=(on_wire.captured(on_wire.A, extra=packets),))
     addressing = mesh().edit("addressing", "pools", setting(encapsulation_mode="cross-subnet")).addressing
     assert (
-        test_no_pod_address_in_outer_headers(vary(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome
+        check_encapsulated(vary(on_wire.PLAN, cross_subnet=declared), on_wire.inventory(), addressing, wire).outcome
         is expected
     )
 

@@ -1,7 +1,7 @@
 what: All clusters have the same pool for LoadBalancer addresses. No pod gets an address from it.
 source: https://github.com/projectcalico/calico/issues/12767
-right: {NET-ADDR-003: met, NET-ADDR-005: met, NET-ADDR-009: met, NET-ADDR-010: met, NET-ADDR-011: met, NET-ROUTE-008: met,
-  NET-ROUTE-013: met, NET-ROUTE-014: met}
+right: {NET-ADDR-005: met, NET-ADDR-006: met, NET-ADDR-010: met, NET-ROUTE-008: met, NET-ROUTE-013: met,
+  NET-ROUTE-014: met}
 calico:
 - kind: IPPool
   metadata: {name: balancers}
@@ -23,4 +23,4 @@ twin:
       allowedUses: [Workload, Tunnel]
       assignmentMode: Manual
       blockSize: 26
-  right: {NET-ADDR-003: violated}
+  right: {NET-ADDR-005: violated}

@@ -39,7 +39,7 @@ def test_attach_gives_the_same_verdicts(lab, tmp_path):
     by_lab = verdicts(lab.folder.environment, tmp_path / "by-lab")
 
     assert by_attach.keys() == by_lab.keys()
-    assert {by_lab[name][0] for name in ("NET-ADDR-003", "MESH-CP-002", "MESH-CP-004")} == {"met"}
+    assert {by_lab[name][0] for name in ("NET-ADDR-005", "MESH-CP-002", "MESH-CP-004")} == {"met"}
     for requirement, (verdict, reason) in by_attach.items():
         if reason != LAB_ONLY:
             assert verdict == by_lab[requirement][0], requirement

@@ -10,7 +10,7 @@ import yaml
 from meshproof.reporting.loader import load_run
 from tests.paths import ROOT
 
-REQUIREMENTS = ("NET-ROUTE-005", "NET-ROUTE-008", "NET-ROUTE-009", "NET-ADDR-003", "NET-MTU-001", "MESH-CP-002")
+REQUIREMENTS = ("NET-ROUTE-005", "NET-ROUTE-008", "NET-ADDR-005", "NET-MTU-001", "MESH-CP-002")
 
 
 @pytest.mark.slow

@@ -81,7 +81,7 @@ def test_validate_replay_and_attach(lab, folder):
     assert "meshproof[lab]" in meshproof("lab list", 4)
     assert "meshproof[lab]" in meshproof("run lab", 4)
 
-    expected = dict.fromkeys(("NET-ADDR-003", "NET-POD-001", "MESH-CP-002", "ACME-001", "ACME-002"), "met")
+    expected = dict.fromkeys(("NET-ADDR-005", "NET-POD-002", "MESH-CP-002", "ACME-001", "ACME-002"), "met")
     selection = "--suite team-suite " + " ".join(f"--requirement {each}" for each in expected)
     meshproof(f"run prod.yaml -n 1 --record today {selection}")
     assert verdicts("reports") == expected

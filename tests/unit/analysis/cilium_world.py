@@ -20,7 +20,6 @@ from meshproof.model.facts import (
     DatastoreCertificate,
     DatastoreContent,
     DatastoreProbe,
-    DnsForward,
     EgressProbe,
     Federation,
     FibRoute,
@@ -59,7 +58,6 @@ NAMES = ("eastus", "westus", "northeurope")
 SERVICES = IPv4Network("10.43.0.0/16")
 CLUSTER_DNS = SERVICES[10]
 TUNNEL = "cilium_vxlan"
-CA_FINGERPRINT = "ca" * 32
 DNS_NODE_PORT = 31000
 OPEN = ProbeOutcome.OPEN
 
@@ -226,14 +224,6 @@ def _configuration(mesh: _Mesh) -> MeshConfiguration:
             MeshIdentity(r.name, cluster_id=int(r.cluster_id or 0), cluster_name=r.cluster_name)
             for r in mesh.plan.regions
         ),
-        dns_forwards=tuple(
-            DnsForward(
-                region.name,
-                f"{other.name}.svc.cluster.local",
-                tuple((node.internal_ip, DNS_NODE_PORT) for node in mesh.nodes_in(other.name) if node.internal_ip),
-            )
-            for region, other in mesh.plan.ordered_pairs()
-        ),
     )
 
 
@@ -356,7 +346,6 @@ def _federation(mesh: _Mesh) -> Federation:
                 ports[other.name],
                 tuple(node.internal_ip for node in mesh.nodes_in(other.name) if node.internal_ip),
                 ("ca", "certificate", "key"),
-                (CA_FINGERPRINT,),
             )
             for region, other in pairs
         ),

@@ -8,7 +8,6 @@ from datetime import date
 
 from meshproof.analysis.reachability import matrix
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.facts import ProbeProtocol
 from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome, Verdict
 from meshproof.model.waivers import apply_waivers
@@ -20,7 +19,6 @@ from meshproof.suites.control_plane import (
 )
 from meshproof.suites.control_plane.test_bgp import (
     test_all_sessions_are_established,
-    test_sessions_are_with_declared_peers,
 )
 from meshproof.suites.control_plane.test_remote_clusters import (
     test_all_clusters_are_connected,
@@ -29,7 +27,7 @@ from meshproof.suites.control_plane.test_remote_clusters import (
 )
 from meshproof.suites.control_plane.test_sync import test_agents_reach_all_nodes
 from meshproof.suites.mtu import test_path_mtu
-from meshproof.suites.reachability import test_egress, test_leftover_pods, test_matrix, test_performance, test_services
+from meshproof.suites.reachability import test_egress, test_matrix, test_performance, test_services
 from meshproof.suites.routing import (
     test_cluster_id,
     test_ip_pools,
@@ -77,43 +75,29 @@ class FaultCase:
 COMMON: Judges = {
     "NET-ADDR-001": lambda w: test_allocation.test_vpc_cidrs_do_not_overlap(w.plan, w.networks),
     "NET-ADDR-002": lambda w: test_allocation.test_subnets_are_in_vpc_cidr(w.plan, w.networks),
-    "NET-ADDR-003": lambda w: test_allocation.test_pod_cidrs_do_not_overlap(w.plan, w.addressing),
-    "NET-ADDR-004": lambda w: test_allocation.test_routed_service_cidrs_do_not_overlap(w.plan, w.configuration),
     "NET-ADDR-005": lambda w: test_allocation.test_all_cidrs_are_disjoint(w.plan, w.addressing, w.configuration),
-    "NET-ADDR-006": lambda w: test_allocation.test_pod_ips_are_in_pod_cidr(w.plan, w.inventory),
+    "NET-ADDR-006": lambda w: test_allocation.test_pod_ips_are_in_pod_cidr(w.plan, w.inventory, w.addressing),
     "NET-ADDR-007": lambda w: test_allocation.test_cluster_ips_are_in_service_cidr(w.plan, w.inventory),
     "NET-ADDR-008": lambda w: test_allocation.test_node_ips_are_in_node_subnet(w.plan, w.inventory),
-    "NET-ADDR-009": lambda w: test_allocation.test_blocks_are_in_pod_cidr(w.plan, w.addressing),
     "NET-ADDR-010": lambda w: test_allocation.test_blocks_have_one_owner(w.plan, w.addressing),
-    "NET-ADDR-011": lambda w: test_allocation.test_blocks_have_the_planned_size(w.plan, w.addressing),
     "NET-ADDR-012": lambda w: test_allocation.test_node_names_are_unique(w.plan, w.inventory),
     "NET-ADDR-013": lambda w: test_allocation.test_planned_nodes_are_ready(w.plan, w.inventory),
     "NET-ROUTE-001": lambda w: test_cluster_id.test_cluster_identifiers_are_unique(w.plan, w.configuration),
     "NET-ROUTE-008": lambda w: test_routes.test_nodes_have_routes_to_all_remote_blocks(
         w.plan, w.inventory, w.addressing, w.forwarding, w.routing
     ),
-    "NET-ROUTE-009": lambda w: test_routes.test_next_hop_is_block_owner(
-        w.plan, w.inventory, w.addressing, w.forwarding, w.routing
-    ),
-    "NET-ROUTE-010": lambda w: test_routes.test_remote_routes_use_the_tunnel(
-        w.plan, w.inventory, w.addressing, w.forwarding
-    ),
     "NET-ROUTE-011": lambda w: test_routes.test_nodes_have_routes_to_remote_services(
         w.plan, w.inventory, w.configuration, w.forwarding, w.routing
     ),
     "NET-ROUTE-014": lambda w: test_ip_pools.test_only_local_pools_masquerade(w.plan, w.addressing),
-    "NET-POD-001": lambda w: test_matrix.check_between_clusters(w.plan, w.reachability, ProbeProtocol.ICMP),
-    "NET-POD-002": lambda w: test_matrix.check_between_clusters(w.plan, w.reachability, ProbeProtocol.TCP),
-    "NET-POD-003": lambda w: test_matrix.check_between_clusters(w.plan, w.reachability, ProbeProtocol.UDP),
+    "NET-POD-002": lambda w: test_matrix.check_between_clusters(w.plan, w.inventory, w.reachability),
     "NET-POD-004": lambda w: matrix.check_source_preserved(w.inventory, w.reachability),
-    "NET-POD-005": lambda w: test_matrix.check_node_pairs(w.plan, w.inventory, w.reachability),
     "NET-POD-006": lambda w: test_matrix.check_inside_clusters(w.plan, w.reachability),
     "NET-POD-007": lambda w: test_matrix.test_tunnel_has_no_extra_hops(w.plan, w.reachability),
     "NET-POD-008": lambda w: test_services.test_cluster_ips_respond(w.plan, w.paths),
     "NET-POD-009": lambda w: test_egress.test_pods_reach_the_internet(w.plan, w.inventory, w.paths),
     "NET-POD-012": lambda w: test_performance.test_latency_overhead_within_budget(w.plan, w.performance),
     "NET-POD-013": lambda w: test_performance.test_throughput_ratio_within_budget(w.plan, w.performance),
-    "NET-POD-014": lambda w: test_leftover_pods.test_no_test_pods_are_left_behind(w.plan, w.inventory),
     "NET-MTU-001": lambda w: test_path_mtu.test_pod_mtu_allows_for_overhead(w.plan, w.mtu),
     "NET-MTU-002": lambda w: test_path_mtu.test_path_mtu_equals_pod_mtu(w.plan, w.mtu),
     "NET-MTU-003": lambda w: test_path_mtu.test_bulk_transfers_do_not_stall(w.plan, w.mtu),
@@ -121,7 +105,6 @@ COMMON: Judges = {
         w.plan, w.inventory, w.addressing, w.components
     ),
     "NET-MTU-008": lambda w: test_path_mtu.test_pod_mtu_is_consistent(w.plan, w.inventory, w.mtu),
-    "NET-MTU-011": lambda w: test_path_mtu.test_flannel_is_removed(w.plan, w.inventory, w.forwarding),
     "MESH-CP-001": lambda w: test_health.test_components_are_healthy(w.plan, w.components),
     "MESH-CP-014": lambda w: test_health.test_datapaths_match(w.plan, w.inventory, w.components),
     "MESH-CP-017": lambda w: test_health.test_no_other_cni_plugin(w.plan, w.inventory, w.components),
@@ -134,7 +117,6 @@ CALICO_ONLY: Judges = {
     "NET-ROUTE-005": lambda w: test_ibgp_sessions_are_established(w.plan, w.inventory, w.configuration, w.routing),
     "NET-ROUTE-006": lambda w: test_ebgp_sessions_are_established(w.plan, w.inventory, w.configuration, w.routing),
     "NET-ROUTE-007": lambda w: test_peer_ips_are_current(w.plan, w.inventory, w.configuration),
-    "NET-ROUTE-012": lambda w: test_routes.test_local_service_cidr_has_no_bgp_route(w.plan, w.inventory, w.forwarding),
     "NET-ROUTE-013": lambda w: test_ip_pools.test_remote_cidrs_have_disabled_pools(w.plan, w.addressing),
     "NET-ROUTE-015": lambda w: test_ip_pools.test_tunnels_are_accepted_from_remote_nodes_only(
         w.plan, w.inventory, w.configuration, w.forwarding
@@ -143,8 +125,7 @@ CALICO_ONLY: Judges = {
         w.plan, w.inventory, w.addressing, w.routing
     ),
     "NET-ROUTE-018": lambda w: test_routes.test_best_paths_are_direct(w.plan, w.inventory, w.addressing, w.routing),
-    "MESH-CP-015": lambda w: test_all_sessions_are_established(w.plan, w.inventory, w.routing),
-    "MESH-CP-016": lambda w: test_sessions_are_with_declared_peers(w.plan, w.inventory, w.configuration, w.routing),
+    "MESH-CP-015": lambda w: test_all_sessions_are_established(w.plan, w.inventory, w.configuration, w.routing),
 }
 
 CILIUM_ONLY: Judges = {
@@ -163,9 +144,7 @@ CILIUM_ONLY: Judges = {
     "MESH-CP-004": lambda w: test_datastore.test_remote_access_is_read_only(w.plan, w.federation),
     "MESH-CP-005": lambda w: test_datastore.test_datastores_reject_unauthorized_clients(w.plan, w.federation),
     "MESH-CP-006": lambda w: test_datastore.test_certificates_verify(w.plan, w.federation),
-    "MESH-CP-007": lambda w: test_datastore.test_clusters_trust_remote_cas(w.plan, w.federation),
     "MESH-CP-008": lambda w: test_remote_clusters_are_configured(w.plan, w.federation),
-    "MESH-CP-009": lambda w: test_datastore.test_credentials_are_present(w.plan, w.federation),
     "MESH-CP-012": lambda w: test_mesh_endpoints_are_open(w.plan, w.inventory, w.federation),
     "MESH-CP-013": lambda w: test_datastore.test_no_etcd_port_conflict(w.plan, w.inventory, w.federation),
     "MESH-CP-015": lambda w: test_agents_reach_all_nodes(w.plan, w.inventory, w.federation),

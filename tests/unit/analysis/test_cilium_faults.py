@@ -10,7 +10,6 @@ from meshproof.model.facts import (
     AccessKind,
     CredentialKind,
     DatastoreContent,
-    DnsForward,
     FibRoute,
     GlobalService,
     IdentityCount,
@@ -22,7 +21,7 @@ from meshproof.model.facts import (
     RemoteClusterConfig,
 )
 from meshproof.model.verdict import Outcome
-from tests.unit.analysis.cilium_world import CLUSTER_DNS, TUNNEL, cluster, perfect_cilium
+from tests.unit.analysis.cilium_world import TUNNEL, cluster, perfect_cilium
 from tests.unit.analysis.judges import FaultCase, ids_with_outcome, verdicts
 from tests.unit.analysis.world import World, address, fail_probes, network, remove_item, where
 
@@ -64,14 +63,6 @@ def kvstore_down(world: World, region: str) -> World:
 
 
 ROUTES = [
-    FaultCase(
-        "forward to a remote ClusterIP",
-        lambda w: w.add(
-            "configuration", "dns_forwards", DnsForward(WEST, "northeurope.svc.cluster.local", ((CLUSTER_DNS, 53),))
-        ),
-        ("NET-ADDR-004",),
-        ("westus: DNS zone northeurope.svc.cluster.local", "10.43.0.10:53", "such as a NodePort"),
-    ),
     FaultCase(
         "pod started before the CNI",
         lambda w: w.add(
@@ -175,7 +166,7 @@ ROUTES = [
             lambda r: replace(r, tunnel_endpoints=(address("10.2.1.4"),)),
             where(node=NODE, prefix=OTHER_BLOCK),
         ),
-        ("NET-ROUTE-009",),
+        ("NET-ROUTE-008",),
         (NODE, "10.11.2.0/24", "next hop westus/crdb-westus-node1 (10.2.1.4)"),
     ),
     FaultCase(
@@ -186,7 +177,7 @@ ROUTES = [
             lambda r: replace(r, tunnel_endpoints=(address("10.2.1.77"),)),
             where(prefix=OTHER_BLOCK),
         ),
-        ("NET-ROUTE-009",),
+        ("NET-ROUTE-008",),
         ("10.2.1.77 (not a node)",),
     ),
     FaultCase(
@@ -197,7 +188,7 @@ ROUTES = [
             lambda r: replace(r, gateways=((address("10.1.1.1"), "eth0"),)),
             where(node=NODE, prefix=OTHER_BLOCK),
         ),
-        ("NET-ROUTE-010",),
+        ("NET-ROUTE-008",),
         (NODE, "output device eth0"),
     ),
     FaultCase(
@@ -411,14 +402,12 @@ CONTROL_PLANE = [
     FaultCase(
         "separate CA",
         lambda w: w.edit(
-            "federation", "settings", lambda s: replace(s, trusted=("bad0" * 16,)), where(region=NORTH)
-        ).edit(
             "federation",
             "certificates",
             lambda c: replace(c, verified=False, problem="unknown issuer"),
             where(seen_from=NORTH),
         ),
-        ("MESH-CP-007", "MESH-CP-006"),
+        ("MESH-CP-006",),
         ("northeurope: configuration for crdb-cilium-eastus", "bad0bad0bad0bad0…", "its own CA"),
     ),
     FaultCase(
@@ -440,7 +429,7 @@ CONTROL_PLANE = [
         lambda w: w.edit(
             "federation", "settings", lambda s: replace(s, credentials=("ca", "certificate")), where(region=EAST)
         ),
-        ("MESH-CP-009",),
+        ("MESH-CP-008",),
         ("eastus: configuration for", "no key; found ca and certificate"),
     ),
     FaultCase(
@@ -522,7 +511,7 @@ CONTROL_PLANE = [
             "pods",
             Pod(EAST, "kube-flannel", "kube-flannel-ds-x", NODE, address("10.1.1.5"), True, "Running", True),
         ),
-        ("MESH-CP-017", "NET-MTU-011"),
+        ("MESH-CP-017",),
         ("a pod of Flannel",),
     ),
     FaultCase(
@@ -533,7 +522,7 @@ CONTROL_PLANE = [
             lambda n: replace(n, annotations=(("k3s.io/node-args", '["server"]'),)),
             where(name=NODE),
         ),
-        ("MESH-CP-017", "NET-MTU-011"),
+        ("MESH-CP-017",),
         ("--flannel-backend=none", "--disable-network-policy"),
     ),
     FaultCase(
@@ -577,7 +566,7 @@ CONTROL_PLANE = [
                 not s.on_host and s.region != t.region and t.node == OTHER and p.protocol is ProbeProtocol.UDP
             ),
         ),
-        ("NET-POD-003",),
+        ("NET-POD-002",),
         ("-> pod on westus/crdb-westus-node3",),
     ),
 ]
@@ -638,11 +627,6 @@ def test_unresolved_host_is_violated_only_if_disconnected():
     verdict = verdicts(disconnected)["NET-ROUTE-007"]
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.findings[0].observed == "crdb-cilium-westus.mesh.cilium.io has no address"
-
-
-def test_accepts_exchanged_cas():
-    world = PERFECT.edit("federation", "settings", lambda s: replace(s, trusted=("bad0" * 16,)), where(region=NORTH))
-    assert verdicts(world)["MESH-CP-007"].outcome is Outcome.MET
 
 
 @pytest.mark.parametrize("desired", [1, 2])

@@ -91,8 +91,6 @@ def test_rejection_needs_positive_control():
     ("family", "collection", "requirement"),
     [
         ("federation", "settings", "MESH-CP-008"),
-        ("federation", "settings", "MESH-CP-009"),
-        ("federation", "settings", "MESH-CP-007"),
         ("federation", "settings", "NET-ROUTE-007"),
         ("federation", "certificates", "MESH-CP-006"),
         ("federation", "contents", "MESH-CP-003"),
@@ -182,7 +180,6 @@ def test_gap_affects_only_its_parts():
         "MESH-CP-004",
         "MESH-CP-005",
         "MESH-CP-006",
-        "MESH-CP-007",
     }
 
 
@@ -203,7 +200,7 @@ def test_unknown_credentials_are_not_missing():
     world = PERFECT.edit(
         "federation", "settings", lambda setting: replace(setting, credentials=None), where(region="eastus")
     )
-    assert verdicts(world)["MESH-CP-009"].outcome is Outcome.INCONCLUSIVE
+    assert verdicts(world)["MESH-CP-008"].outcome is Outcome.INCONCLUSIVE
 
 
 def test_unobserved_kvstoremesh_replica():

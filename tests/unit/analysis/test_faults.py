@@ -82,7 +82,7 @@ ADDRESSING = [
             "pools",
             AddressPool(EAST, "greedy", network("192.168.64.0/19"), False, False, "vxlan", "always", 26),
         ),
-        ("NET-ADDR-003", "NET-ADDR-005"),
+        ("NET-ADDR-005",),
         ("greedy", "us-east-2", "192.168.64.0/18 and 192.168.64.0/19 overlap"),
     ),
     FaultCase(
@@ -93,7 +93,7 @@ ADDRESSING = [
             lambda i: replace(i, advertised_service_cidrs=(network("172.20.0.0/16"), network("172.21.0.0/16"))),
             where(region=OHIO),
         ),
-        ("NET-ADDR-004", "NET-ADDR-005"),
+        ("NET-ADDR-005",),
         ("us-east-1", "us-east-2", "172.20.0.0/16"),
     ),
     FaultCase(
@@ -149,13 +149,13 @@ ADDRESSING = [
         lambda w: w.add("inventory", "nodes", Node(EAST, "us-east-1-node-9", address("10.1.1.99"), True)).edit(
             "inventory", "nodes", remove_item, where(name="us-east-1-node-4")
         ),
-        ("NET-ADDR-008", "NET-ROUTE-005", "NET-ROUTE-009", "MESH-CP-016"),
+        ("NET-ADDR-008", "NET-ROUTE-005", "NET-ROUTE-008", "MESH-CP-015"),
         ("us-east-1-node-9", "10.0.1.0/24", "10.1.1.99", "us-east-2"),
     ),
     FaultCase(
         "block from another cluster's CIDR",
         lambda w: w.add("addressing", "blocks", IpamBlock(EAST, network("192.168.100.0/26"), "us-east-1-node-2")),
-        ("NET-ADDR-009",),
+        ("NET-ADDR-006",),
         ("192.168.100.0/26", "us-east-1-node-2", "pod CIDR 192.168.64.0/18 of us-east-2"),
     ),
     FaultCase(
@@ -165,25 +165,11 @@ ADDRESSING = [
         ("192.168.64.128/26", "us-east-2-node-2 and us-east-2-node-4"),
     ),
     FaultCase(
-        "block of the wrong size",
-        lambda w: w.add("addressing", "blocks", IpamBlock(WEST, network("192.168.190.0/24"), None)),
-        ("NET-ADDR-011",),
-        ("192.168.190.0/24", "/26", "/24"),
-    ),
-    FaultCase(
-        "pool with another block size",
-        lambda w: w.edit(
-            "addressing", "pools", lambda p: replace(p, block_size=24), where(region=EAST, name="default-ipv4-ippool")
-        ),
-        ("NET-ADDR-011",),
-        ("default-ipv4-ippool", "/24"),
-    ),
-    FaultCase(
         "node missing",
         lambda w: w.edit("inventory", "nodes", remove_item, where(name="us-west-1-node-4")).edit(
             "addressing", "blocks", remove_item, where(node="us-west-1-node-4")
         ),
-        ("NET-ADDR-013", "NET-ROUTE-009", "NET-ROUTE-016", "MESH-CP-016"),
+        ("NET-ADDR-013", "NET-ROUTE-008", "NET-ROUTE-016", "MESH-CP-015"),
         ("us-west-1", "4 nodes", "3 nodes registered"),
     ),
     FaultCase(
@@ -226,7 +212,7 @@ SESSIONS = [
             "sessions",
             BgpSession(EAST, "us-east-1-node-2", "Mesh_10_0_1_12", address("10.0.1.12"), 64512, "Established"),
         ),
-        ("NET-ROUTE-002", "MESH-CP-016"),
+        ("NET-ROUTE-002", "MESH-CP-015"),
         ("us-east-1-node-2", "1 mesh session"),
     ),
     FaultCase(
@@ -317,7 +303,7 @@ SESSIONS = [
             lambda p: replace(p, peer_ip=address("10.1.1.99")),
             where(region=EAST, peer_ip=OHIO_REFLECTOR),
         ),
-        ("NET-ROUTE-007", "MESH-CP-016"),
+        ("NET-ROUTE-007", "MESH-CP-015"),
         ("remote-rr-us-east-2 of us-east-1", "10.1.1.99, which belongs to no node"),
     ),
     FaultCase(
@@ -328,7 +314,7 @@ SESSIONS = [
             lambda p: replace(p, peer_ip=address("10.1.1.12")),
             where(region=EAST, peer_ip=OHIO_REFLECTOR),
         ),
-        ("NET-ROUTE-007", "MESH-CP-016"),
+        ("NET-ROUTE-007", "MESH-CP-015"),
         ("10.1.1.12 is node us-east-2-node-3, not a remote reflector",),
     ),
     FaultCase(
@@ -398,7 +384,7 @@ ROUTES = [
                 and r.prefix.subnet_of(network("192.168.64.0/18"))
             ),
         ),
-        ("NET-ROUTE-009",),
+        ("NET-ROUTE-008",),
         ("all 4 nodes of us-east-1", "us-east-2-node-1 (10.1.1.10)", "keepOriginalNextHop"),
     ),
     FaultCase(
@@ -431,7 +417,7 @@ ROUTES = [
                 address("10.2.1.10"),
             ),
         ),
-        ("NET-ROUTE-009", "NET-ROUTE-016"),
+        ("NET-ROUTE-008", "NET-ROUTE-016"),
         ("more specific route 192.168.64.128/27 has next hop us-east-1-node-2 (10.0.1.11)",),
     ),
     FaultCase(
@@ -449,7 +435,7 @@ ROUTES = [
                 (address("10.1.1.99"),),
             ),
         ),
-        ("NET-ROUTE-009",),
+        ("NET-ROUTE-008",),
         ("us-west-1-node-2 -> 192.168.99.0/26", "10.1.1.99 (not a node)", "stale"),
     ),
     FaultCase(
@@ -459,7 +445,7 @@ ROUTES = [
             node="us-west-1-node-2",
             prefix=OHIO_BLOCK,
         ),
-        ("NET-ROUTE-010", "NET-ROUTE-009"),
+        ("NET-ROUTE-008",),
         ("us-west-1-node-2", "output device eth0"),
     ),
     FaultCase(
@@ -498,7 +484,7 @@ ROUTES = [
                 for n in (2, 3)
             ),
         ),
-        ("NET-ROUTE-012",),
+        ("NET-ROUTE-011",),
         ("us-east-1-node-2 and us-east-1-node-3 -> 172.20.0.0/16",),
     ),
     FaultCase(
@@ -512,7 +498,7 @@ ROUTES = [
         lambda w: w.edit(
             "addressing", "pools", lambda p: replace(p, disabled=False), where(region=EAST, name="fed-ipv4-us-east-2")
         ),
-        ("NET-ROUTE-013", "NET-ADDR-003", "NET-ADDR-005"),
+        ("NET-ROUTE-013", "NET-ADDR-005"),
         ("fed-ipv4-us-east-2", "disabled: true", "enabled"),
     ),
     FaultCase(
@@ -635,30 +621,29 @@ EXCHANGE = [
     ),
 ]
 
-CROSS_CLUSTER = ("NET-POD-001", "NET-POD-002", "NET-POD-003")
 PODS = [
     FaultCase(
         "one direction between regions dropped",
         lambda w: fail_probes(w, on_pods(lambda s, t, p: s.region == EAST and t.region == OHIO)),
-        (*CROSS_CLUSTER, "NET-POD-005"),
+        ("NET-POD-002",),
         ("all 4 pods of us-east-1 -> all 4 pods of us-east-2", "16 x no answer", "the reverse direction works"),
     ),
     FaultCase(
         "region cut off",
         lambda w: fail_probes(w, on_pods(lambda s, t, p: (s.region == WEST) != (t.region == WEST))),
-        (*CROSS_CLUSTER, "NET-POD-005"),
+        ("NET-POD-002",),
         ("us-west-1", "node-to-node probes succeed"),
     ),
     FaultCase(
         "underlay between regions cut",
         lambda w: fail_probes(w, lambda s, t, p: {s.region, t.region} == {EAST, OHIO}),
-        (*CROSS_CLUSTER, "NET-POD-005"),
+        ("NET-POD-002",),
         ("us-east-1", "us-east-2", "node-to-node probes also fail"),
     ),
     FaultCase(
         "one pair of nodes dropped",
         lambda w: fail_probes(w, on_pods(lambda s, t, p: {s.node, t.node} == {"us-east-1-node-2", "us-east-2-node-3"})),
-        (*CROSS_CLUSTER, "NET-POD-005"),
+        ("NET-POD-002",),
         ("pod on us-east-1-node-2 (192.168.0.130) -> pod on us-east-2-node-3 (192.168.64.194)",),
     ),
     FaultCase(
@@ -667,7 +652,7 @@ PODS = [
             w,
             on_pods(lambda s, t, p: p.protocol is ProbeProtocol.UDP and {s.region, t.region} == {EAST, WEST}),
         ),
-        ("NET-POD-003",),
+        ("NET-POD-002",),
         ("us-east-1", "us-west-1", "the same pods connect over ICMP and TCP, which indicates a packet filter"),
     ),
     FaultCase(
@@ -689,7 +674,7 @@ PODS = [
         lambda w: fail_probes(
             w, on_pods(lambda s, t, p: s.region != t.region and s.node == "us-west-1-node-3"), ProbeOutcome.PROHIBITED
         ),
-        (*CROSS_CLUSTER, "NET-POD-005"),
+        ("NET-POD-002",),
         (
             "pod on us-west-1-node-3 (192.168.128.194) -> all 4 pods of us-east-1 and all 4 pods of us-east-2",
             "prohibited",
@@ -701,7 +686,7 @@ PODS = [
             w, on_pods(lambda s, t, p: s.region == t.region == EAST and t.node == "us-east-1-node-4")
         ),
         ("NET-POD-006",),
-        ("-> pod on us-east-1-node-4 (192.168.1.2)", "3 x no answer"),
+        ("-> pod on us-east-1-node-4 (192.168.1.2)", "9 x no answer"),
     ),
     FaultCase(
         "source NAT",
@@ -779,16 +764,6 @@ PODS = [
         lambda w: w.edit("performance", "pairs", lambda p: replace(p, pod_throughput=2e8), where(target_region=WEST)),
         ("NET-POD-013",),
         ("us-east-1 -> us-west-1", "200 MB/s, 20%"),
-    ),
-    FaultCase(
-        "leftover test pod",
-        lambda w: w.add(
-            "inventory",
-            "leftover_pods",
-            Pod(WEST, "meshproof", "probe-old", "us-west-1-node-1", None, False, "Running", True),
-        ),
-        ("NET-POD-014",),
-        ("us-west-1", "meshproof/probe-old"),
     ),
 ]
 

@@ -45,13 +45,13 @@ def test_empty_facts_are_inconclusive():
         ("networks", {"NET-ADDR-001", "NET-ADDR-002"}),
         (
             "addressing",
-            {"NET-ADDR-003", "NET-ADDR-009", "NET-ADDR-010", "NET-ROUTE-008", "NET-ROUTE-013", "NET-ROUTE-016"},
+            {"NET-ADDR-005", "NET-ADDR-006", "NET-ADDR-010", "NET-ROUTE-008", "NET-ROUTE-013", "NET-ROUTE-016"},
         ),
-        ("inventory", {"NET-ADDR-006", "NET-ADDR-007", "NET-ADDR-008", "NET-ADDR-012", "NET-ADDR-013", "NET-POD-014"}),
+        ("inventory", {"NET-ADDR-006", "NET-ADDR-007", "NET-ADDR-008", "NET-ADDR-012", "NET-ADDR-013"}),
         ("configuration", {"NET-ROUTE-001", "NET-ROUTE-002", "NET-ROUTE-003", "NET-ROUTE-007", "NET-ROUTE-015"}),
         ("paths", {"NET-POD-008", "NET-POD-009"}),
         ("performance", {"NET-POD-012", "NET-POD-013"}),
-        ("reachability", {"NET-POD-001", "NET-POD-004", "NET-POD-005"}),
+        ("reachability", {"NET-POD-002", "NET-POD-004"}),
     ],
 )
 def test_api_error_is_inconclusive(family, area):
@@ -98,10 +98,7 @@ def test_unobserved_fib_is_inconclusive():
     world = HEALTHY.edit("forwarding", "routes", remove_item, lambda r: r.node == "us-west-1-node-2")
     assert inconclusive(world) == {
         "NET-ROUTE-008",
-        "NET-ROUTE-009",
-        "NET-ROUTE-010",
         "NET-ROUTE-011",
-        "NET-ROUTE-012",
     }
 
 
@@ -124,12 +121,12 @@ def test_unresolved_tunnel_endpoint_is_inconclusive():
         lambda r: replace(r, tunnel_endpoints=(None,)),
         lambda r: r.node == "us-east-1-node-2" and r.tunnel_endpoints,
     )
-    assert inconclusive(world) == {"NET-ROUTE-009", "NET-ROUTE-011"}
+    assert inconclusive(world) == {"NET-ROUTE-008", "NET-ROUTE-011"}
 
 
 def test_unknown_device_is_inconclusive():
     world = HEALTHY.edit("forwarding", "links", remove_item, lambda link: link.node == "us-east-1-node-2")
-    assert inconclusive(world) == {"NET-ROUTE-010", "NET-MTU-011"}
+    assert inconclusive(world) == {"NET-ROUTE-008"}
 
 
 def with_failed_control(world, node, lost):
@@ -148,12 +145,12 @@ def with_failed_control(world, node, lost):
 
 def test_loss_from_unhealthy_agent_is_inconclusive():
     world = with_failed_control(HEALTHY, "us-east-1-node-2", lambda p, index: p.source == index)
-    assert {"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-005", "NET-POD-006"} <= inconclusive(world)
+    assert {"NET-POD-002", "NET-POD-006"} <= inconclusive(world)
 
 
 def test_loss_to_unhealthy_agent_is_inconclusive():
     world = with_failed_control(HEALTHY, "us-east-1-node-2", lambda p, index: p.target == index)
-    assert {"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-005", "NET-POD-006"} <= inconclusive(world)
+    assert {"NET-POD-002", "NET-POD-006"} <= inconclusive(world)
 
 
 def test_failed_control_without_loss_is_conclusive():
@@ -166,7 +163,7 @@ def test_failed_control_without_loss_is_conclusive():
 
 def test_agent_retry_is_only_a_warning():
     world = HEALTHY.edit("reachability", "agents", lambda a: replace(a, retries=2), lambda a: a.endpoint == 0)
-    verdict = verdicts(world)["NET-POD-001"]
+    verdict = verdicts(world)["NET-POD-002"]
     assert verdict.outcome is Outcome.MET
     assert [warning.endswith("was retried 2 times") for warning in verdict.warnings] == [True]
 
@@ -184,8 +181,8 @@ def test_missing_agent_result_is_inconclusive():
         lambda p: replace(p, outcome=ProbeOutcome.INCONCLUSIVE, ttl=None, seen_source=None, detail="pod is gone"),
         lambda p: p.source == 0 and not ends[p.target].on_host,
     )
-    assert {"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-005", "NET-POD-006"} <= inconclusive(world)
-    assert "pod is gone" in verdicts(world)["NET-POD-001"].observed
+    assert {"NET-POD-002", "NET-POD-006"} <= inconclusive(world)
+    assert "pod is gone" in verdicts(world)["NET-POD-002"].observed
 
 
 def test_missing_probes_are_inconclusive():
@@ -196,14 +193,14 @@ def test_missing_probes_are_inconclusive():
         remove_item,
         lambda p: p.protocol is ProbeProtocol.UDP and ends[p.source].region == "us-east-1" and p.target == 5,
     )
-    assert inconclusive(world) == {"NET-POD-003"}
+    assert inconclusive(world) == {"NET-POD-002"}
 
 
 def test_node_without_probe_pod_is_inconclusive():
     unprobed = next(i for i, end in enumerate(HEALTHY.reachability.endpoints) if end.node == "us-west-1-node-4")
     world = HEALTHY.edit("reachability", "probes", remove_item, lambda p: unprobed in (p.source, p.target))
-    assert "NET-POD-005" in inconclusive(world)
-    verdict = verdicts(world)["NET-POD-005"]
+    assert "NET-POD-002" in inconclusive(world)
+    verdict = verdicts(world)["NET-POD-002"]
     assert any(
         "us-west-1-node-4" in finding.observed or "us-west-1-node-4" in finding.subject for finding in verdict.findings
     )
@@ -223,7 +220,7 @@ def test_sessions_without_reflector_are_inconclusive():
         "NET-ROUTE-003",
         "NET-ROUTE-004",
         "NET-ROUTE-007",
-        "MESH-CP-016",
+        "MESH-CP-015",
     }
     assert results["NET-ROUTE-005"] is Outcome.INCONCLUSIVE
     assert results["NET-ROUTE-006"] is Outcome.INCONCLUSIVE

@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from meshproof.model.facts import FibRoute, Forwarding, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts import FibRoute, Forwarding, ProbeOutcome
 from meshproof.model.facts.shared_rows import RowCollector, SharedRows, changed_rows
 from meshproof.model.verdict import Outcome, Verdict
 from meshproof.provision.lab_options import MESH_PROFILES
 from meshproof.storage.serialization import from_json, to_json
-from meshproof.suites.reachability.test_matrix import check_between_clusters, check_node_pairs
+from meshproof.suites.reachability.test_matrix import check_between_clusters
 from meshproof.suites.underlay.test_encapsulation import test_underlay_carries_tunnel_packets
 from meshproof.suites.underlay.test_nodes import (
-    test_mesh_control_plane_port_is_unfiltered,
     test_nodes_ping_across_regions,
+    test_required_ports_are_unfiltered,
 )
 from tests.unit.analysis import test_cilium_faults, test_faults
 from tests.unit.analysis.cilium_world import perfect_cilium
@@ -63,10 +63,9 @@ def judge_with(lost: Lost, *, omit: bool = False) -> list[Verdict]:
     underlay = edit("underlay", "port_probes", lambda p: (p.source.node, p.target.node), outcome=dropped)
     tunnels = edit("encapsulation", "crafted", lambda p: (p.from_host, p.node), arrived=False, reached=False)
     return [
-        check_between_clusters(plan, matrix, ProbeProtocol.TCP),
-        check_node_pairs(plan, inventory, matrix),
+        check_between_clusters(plan, inventory, matrix),
         test_nodes_ping_across_regions(plan, inventory, matrix),
-        test_mesh_control_plane_port_is_unfiltered(plan, inventory, underlay),
+        test_required_ports_are_unfiltered(plan, inventory, facts["configuration"], facts["routing"], underlay),
         test_underlay_carries_tunnel_packets(plan, inventory, tunnels),
     ]
 

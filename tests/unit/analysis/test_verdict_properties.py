@@ -113,7 +113,7 @@ def test_undeclared_features_are_skipped():
         plan=vary(HEALTHY.plan, egress=None, encapsulation=Encapsulation.NONE),
     )
     results = verdicts(world)
-    for requirement, outcome in (("NET-ROUTE-010", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
+    for requirement, outcome in (("NET-ROUTE-008", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
         assert results[requirement].outcome is outcome
         assert results[requirement].observed
 
@@ -142,8 +142,8 @@ def test_unrouted_service_cidrs_may_overlap_with_warning():
         "configuration", "identities", lambda i: replace(i, advertised_service_cidrs=())
     )
     results = verdicts(world)
-    assert results["NET-ADDR-004"].outcome is Outcome.MET
-    assert any("172.20.0.0/16 overlap" in warning for warning in results["NET-ADDR-004"].warnings)
+    assert results["NET-ADDR-005"].outcome is Outcome.MET
+    assert any("172.20.0.0/16 overlap" in warning for warning in results["NET-ADDR-005"].warnings)
     assert results["NET-ADDR-005"].outcome is Outcome.MET
 
 

@@ -69,7 +69,7 @@ def test_run_replaces_itself_with_pytest(environment, monkeypatch):
         (["kubeconfig", MINIMAL, "--duration", "31d"], 4, "from 10m to 720h"),
         (["kubeconfig", MINIMAL, "--duration", "never"], 4, "from 10m to 720h"),
         (["kubeconfig", MINIMAL, "--output", MINIMAL], 4, "was not written by this command"),
-        (["explain", "net-addr-003"], 0, "# NET-ADDR-003"),
+        (["explain", "net-addr-005"], 0, "# NET-ADDR-005"),
         (["explain", "NET-ADDR"], 0, "NET-ADDR-002"),
         (["explain", "bgp"], 0, "NET-ROUTE-"),
         (["explain", "ipam", "ROUTE"], 0, "NET-ROUTE-008"),

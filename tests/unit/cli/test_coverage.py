@@ -73,13 +73,13 @@ def test_the_missing_login_fails_the_gate_unless_it_is_excluded():
 
 def test_excluding_the_login_hides_nothing_once_it_is_set():
     fleet = fleet_of("aws-calico")
-    scope = GateScope(exclude=("database.access", "NET-POD-001", "DB-SURV-001", "NET-ADDR"))
+    scope = GateScope(exclude=("database.access", "NET-POD-002", "DB-SURV-001", "NET-ADDR"))
     fleet = replace(
         fleet, plan=replace(fleet.plan, scope=scope), capabilities=fleet.capabilities | {Capability.DATABASE}
     )
     gate = Gate(predict_coverage(fleet), "must", scope, (), None)
     assert gate.in_scope(gate.results.row("DB-FORM-001"))
-    assert gate.unneeded_exclusions == ("NET-POD-001", "NET-ADDR")
+    assert gate.unneeded_exclusions == ("NET-POD-002", "NET-ADDR")
     assert replace(gate, narrowed=True).unneeded_exclusions == ()
 
 
@@ -93,4 +93,4 @@ def test_requirements_above_the_tier_name_it_and_pass_the_gate():
         step = "--allow-disruption" if tier is Tier.DISRUPTION else f"the tier {tier}"
         assert {gate.results.row(each).reason for each in ids} == {f"needs {step}"}
     tiers = {each: tier for tier, ids in added.items() for each in ids}
-    assert [tiers[each] for each in ("NET-POD-001", "NET-ROUTE-008", "SEC-TLS-008")] == list(Tier)[1:4]
+    assert [tiers[each] for each in ("NET-POD-002", "NET-ROUTE-008", "SEC-TLS-008")] == list(Tier)[1:4]

@@ -34,12 +34,8 @@ def test_every_failure_mode_has_a_symptom_and_a_cause(catalogue):
     assert set(modes) <= {name for item in catalogue.requirements for name in item.symptom_of}
 
 
-RETIRED = ["NET-POL-018"]
-"""Ids that must not be used again."""
-
-
 def test_ids_are_consecutive(catalogue):
-    ids = [*(requirement.id for requirement in catalogue.requirements), *RETIRED]
+    ids = [*(requirement.id for requirement in catalogue.requirements), *catalogue.merged, *catalogue.retired]
     for area in {requirement.area for requirement in catalogue.requirements}:
         numbers = sorted(int(each[-3:]) for each in ids if each[:-4] == area)
         assert numbers == list(range(1, len(numbers) + 1))
@@ -60,7 +56,7 @@ def fleet_of(*capabilities, **changes):
     [
         ("NET-ROUTE-019", fleet_of(*Capability), "applies to cilium; cni.kind is calico-bgp"),
         ("NET-ROUTE-019", fleet_of(*Capability, profile="on-premises"), "applies to cilium; cni.kind is calico-bgp"),
-        ("NET-UNDR-005", fleet_of(), "applies to azure; underlay.cloud is aws"),
+        ("NET-UNDR-013", fleet_of(), "applies to azure; underlay.cloud is aws"),
         ("MESH-CP-002", fleet_of(Capability.BGP), "the design has no federation (cni.federation)"),
         ("MESH-CP-010", fleet_of(Capability.BGP, Capability.DISRUPTION, typha=False), "neither Typha (cni.typha)"),
         ("MESH-CP-011", fleet_of(Capability.BGP, typha=False), "neither Typha (cni.typha)"),
@@ -90,7 +86,7 @@ def test_a_missing_section_or_flag_is_not_tested(catalogue, requirement, fleet, 
 
 def test_workloads_and_certificates_are_judged_without_a_login(catalogue):
     fleet = fleet_of(Capability.DATABASE_WORKLOAD)
-    assert sum(item.skip_verdict(fleet) is None for item in catalogue.select(["DB-FORM", "SEC-TLS"])) >= 19
+    assert sum(item.skip_verdict(fleet) is None for item in catalogue.select(["DB-FORM", "SEC-TLS"])) >= 15
 
 
 def test_every_capability_is_either_design_or_access():
@@ -103,8 +99,8 @@ def test_requirement_levels(catalogue):
 
 
 def test_selection_by_area_and_by_id(catalogue):
-    selected = catalogue.select(["NET-POD", "NET-ADDR-003"])
-    assert [item.id for item in selected][:2] == ["NET-ADDR-003", "NET-POD-001"]
+    selected = catalogue.select(["NET-POD", "NET-ADDR-005"])
+    assert [item.id for item in selected][:2] == ["NET-ADDR-005", "NET-POD-002"]
     assert list(selected[1:]) == [item for item in catalogue.requirements if item.area == "NET-POD"]
     assert catalogue.select([]) == catalogue.requirements
 
@@ -114,6 +110,14 @@ def test_suggests_closest_id(catalogue):
         catalogue.get("NET-ROUT-008")
     with pytest.raises(CatalogueError, match="did you mean 'NET-ROUTE'"):
         catalogue.select(["NET-ROUTES"])
+
+
+def test_former_id_names_its_successor(catalogue):
+    assert set(catalogue.merged.values()) <= {item.id for item in catalogue.requirements}
+    with pytest.raises(CatalogueError, match="NET-POD-001 was merged into NET-POD-002"):
+        catalogue.select(["NET-POD-001"])
+    with pytest.raises(CatalogueError, match=r"NET-POD-014 was retired\. Each run removes"):
+        catalogue.get("NET-POD-014")
 
 
 def test_default_remedy_applies_only_to_violations(catalogue):

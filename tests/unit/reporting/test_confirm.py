@@ -85,7 +85,7 @@ def test_names_the_kubeconfig_if_regions_have_their_own():
     assert command == "env KUBECONFIG=/us-east-2 kubectl --context default"
 
 
-@pytest.mark.parametrize("requirement", ["NET-ADDR-003", "NET-ROUTE-008"])
+@pytest.mark.parametrize("requirement", ["NET-ADDR-005", "NET-ROUTE-008"])
 def test_uses_the_agents_namespace_and_ignores_copies_of_their_label(requirement):
     fleet, inventory = CILIUM
     copies = [replace(pod, namespace="tenant", host_network=False) for pod in inventory.pods]

@@ -44,7 +44,7 @@ TRIALS = (
 
 
 OPERATION = Operation(
-    number=7, client=3, region="west", op_type=OperationType.TRANSFER, key="bank", value=(3, 1, 20), output=(),
+    number=7, client=3, region="west", op_type=OperationType.COMPARE_AND_SET, key="r", value=(3, 20), output=(),
     invoked=0.1, completed=0.30000000000000004, result=OperationResult.UNKNOWN, code="57P01", message='said "no"\n',
     node="n1", stale=True, attempt=2, retry_of=5,
 )  # fmt: skip

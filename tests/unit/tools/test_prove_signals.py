@@ -32,7 +32,7 @@ class Step:
     def apply(self, control): pass
     def heal(self, control, saved): print("healed")
 
-faults = [Fault(name, "", Layer.POLICY, "NET-POD-001", (Step(),)) for name in "ab"]
+faults = [Fault(name, "", Layer.POLICY, "NET-POD-002", (Step(),)) for name in "ab"]
 topology = TOPOLOGIES["aws-calico"]("test")
 launcher.launch, launcher.await_stage = launch, lambda *_, **__: None
 prove.CATALOGUES, prove.supported_faults = {"aws-calico": lambda: faults}, lambda _lab: faults

@@ -120,11 +120,6 @@ def remove_cluster_label(rules: Rules) -> None:
             peer["matchExpressions"] = [row for row in peer["matchExpressions"] if row["key"] != CLUSTER_KEY]
 
 
-def keep_only_dns(rules: Rules) -> None:
-    """Delete all rules after the DNS rule."""
-    del rules[TO_DNS + 1 :]
-
-
 def add_scraper_rule(rules: Rules) -> None:
     """Append a copy of the client rule for a metrics scraper, with a misspelt label."""
     rule = deepcopy(rules[FROM_CLIENTS])

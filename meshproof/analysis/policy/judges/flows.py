@@ -7,14 +7,12 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from meshproof.analysis.policy.judges.connectivity import WorkingPaths
-from meshproof.analysis.policy.judges.intent import intent_of, is_intended
+from meshproof.analysis.policy.judges.intent import is_intended
 from meshproof.analysis.policy.judges.observed import (
     FlowResult,
     ObservedFlow,
     describe_participant,
-    format_protocol_port,
     resolve_trials,
-    role_of,
 )
 from meshproof.analysis.policy.judges.predicted import USE_REAL_PODS, PolicyPredictor
 from meshproof.model.cache import cached_on_facts
@@ -272,22 +270,4 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
         f"{format_flows(group)} to be allowed",
         "; ".join(filter(None, (observed, prediction))),
         None if not prediction else _PATH_BROKEN if predictor.disagrees(first) else "the policy objects deny the flow",
-    )
-
-
-def format_tcp_ports(ports: Iterable[int]) -> str:
-    """Format as "TCP 8080 and TCP 26257"."""
-    return format_list(format_protocol_port("TCP", port) for port in sorted(ports))
-
-
-def enforcing_regions(plan: Plan, enforcement: Enforcement) -> frozenset[str]:
-    """Return the regions with a confirmed denial of ingress to a database pod."""
-    intent = intent_of(plan)
-    return frozenset(
-        flow.target.region
-        for flow in observed_flows(enforcement)
-        if flow.result is FlowResult.BLOCKED
-        and not flow.uncertainty
-        and role_of(flow.target) == DATABASE
-        and is_intended(intent, flow) is False
     )

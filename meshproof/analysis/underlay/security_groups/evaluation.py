@@ -240,17 +240,14 @@ def icmp_ingress(plan: Plan, purpose: str, detail: Interval) -> list[RequiredIng
     ]
 
 
-def port_ingress(
-    plan: Plan, port_plan: PortPlan, roles: Iterable[PortRole], *, cross_region: bool
-) -> list[RequiredIngress]:
-    """Require the TCP ports of these roles, from remote node CIDRs if `cross_region`, else from the local one."""
-    selected = frozenset(roles)
+def port_ingress(plan: Plan, port_plan: PortPlan, *, cross_region: bool) -> list[RequiredIngress]:
+    """Require the planned TCP ports, from remote node CIDRs if `cross_region`, else from the local one."""
     required: dict[tuple[str, PortRole], FlowSet] = {}
     for source, target, role, port in sorted(
         {
             (source, target, each.role, port)
             for each in port_plan.connections
-            if each.role in selected and not each.via_load_balancer
+            if not each.via_load_balancer
             for source, target in each.region_pairs
             if (source != target) is cross_region
             for port in each.ports

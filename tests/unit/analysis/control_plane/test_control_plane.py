@@ -6,7 +6,6 @@ from meshproof.model.facts import AccessKind, GlobalService
 from meshproof.model.plan import DatabasePlan, mesh_name
 from meshproof.model.verdict import Outcome
 from meshproof.suites.control_plane.test_datastore import (
-    test_clusters_trust_remote_cas,
     test_remote_access_is_read_only,
 )
 from meshproof.suites.control_plane.test_global_services import test_global_services_span_clusters
@@ -22,15 +21,6 @@ def test_one_writable_endpoint_among_several():
     write = next(trial for trial in FEDERATION.trials if trial.access is AccessKind.WRITE)
     federation = replace(FEDERATION, trials=(replace(write, allowed=True), *FEDERATION.trials))
     assert test_remote_access_is_read_only(PLAN, federation).outcome is Outcome.VIOLATED
-
-
-def test_separate_cas_need_mutual_verification():
-    settings = tuple(
-        replace(item, trusted=("other",)) if item.region == FIRST else item for item in FEDERATION.settings
-    )
-    certificates = tuple(item for item in FEDERATION.certificates if item.region != FIRST)
-    federation = replace(FEDERATION, settings=settings, certificates=certificates)
-    assert test_clusters_trust_remote_cas(PLAN, federation).outcome is Outcome.INCONCLUSIVE
 
 
 def test_unversioned_tag_is_inconclusive():

@@ -33,66 +33,59 @@ def diagnose(*requirements: str) -> tuple[Layer, str] | None:
 
 
 def test_lowest_layer_is_root_cause():
-    assert diagnose("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-001", "NET-POD-014") == (Layer.SESSION, "NET-ROUTE-005")
-    assert diagnose("NET-POD-001", "NET-ROUTE-008") == (Layer.FIB, "NET-ROUTE-008")
+    assert diagnose("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-002", "DB-FORM-020") == (Layer.SESSION, "NET-ROUTE-005")
+    assert diagnose("NET-POD-002", "NET-ROUTE-008") == (Layer.FIB, "NET-ROUTE-008")
     assert diagnose() is None
 
 
 def test_root_cause_lists_effects():
-    assert find_root_cause(violated("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-001", "NET-POD-014")) == RootCause(
-        Layer.SESSION, "NET-ROUTE-005", ("NET-ROUTE-008", "NET-POD-001")
+    assert find_root_cause(violated("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-002", "DB-FORM-020")) == RootCause(
+        Layer.SESSION, "NET-ROUTE-005", ("NET-ROUTE-008", "NET-POD-002")
     )
 
 
 def test_causes_are_in_lower_layers():
-    found = violated("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008", "NET-POD-001")
-    assert find_causes(violation("NET-POD-001"), found) == ("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008")
+    found = violated("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008", "NET-POD-002")
+    assert find_causes(violation("NET-POD-002"), found) == ("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008")
     assert find_causes(violation("NET-ROUTE-008"), found) == ("NET-ROUTE-005", "NET-ROUTE-006")
     assert find_causes(violation("NET-ROUTE-006"), found) == ()
 
 
 def test_hygiene_is_independent_of_other_layers():
-    assert find_causes(violation("NET-POD-014"), violated("NET-ADDR-003", "NET-POD-014")) == ()
-    assert diagnose("NET-POD-014", "NET-POD-001") == (Layer.POLICY, "NET-POD-001")
+    assert find_causes(violation("DB-FORM-020"), violated("NET-ADDR-005", "DB-FORM-020")) == ()
+    assert diagnose("DB-FORM-020", "NET-POD-002") == (Layer.POLICY, "NET-POD-002")
 
 
 def test_control_layer_explains_session_loss():
-    kvstore_down = ["NET-ROUTE-006", "NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-001", "MESH-CP-002"]
+    kvstore_down = ["NET-ROUTE-006", "NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-002", "MESH-CP-002"]
     assert diagnose(*kvstore_down) == (Layer.SESSION, "NET-ROUTE-006")
     assert diagnose(*kvstore_down, "MESH-CP-006") == (Layer.CONTROL, "MESH-CP-006")
     assert diagnose("NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-012") == (Layer.CONTROL, "NET-ROUTE-007")
 
 
 def test_missing_agent_state_explains_missing_routes():
-    found = violated("NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-001", "MESH-CP-015")
+    found = violated("NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-002", "MESH-CP-015")
     assert diagnose(*(item.requirement.id for item in found)) == (Layer.RIB, "NET-ROUTE-019")
     assert find_causes(violation("MESH-CP-015"), found) == ("NET-ROUTE-019", "NET-ROUTE-008")
 
 
-def test_tunnel_bypass_explains_bgp_routes():
-    unencapsulated = violated("NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-016", "NET-POD-001")
-    cause = find_root_cause(unencapsulated)
-    assert cause == RootCause(Layer.ENCAPSULATION, "NET-ROUTE-010", ("NET-ROUTE-009", "NET-ROUTE-016", "NET-POD-001"))
-    assert find_causes(violation("NET-ROUTE-010"), unencapsulated) == ()
-
-
 def test_judge_can_override_layer():
-    withheld = [violation("NET-ROUTE-008", Layer.RIB), violation("NET-POD-001")]
-    assert find_root_cause(withheld) == RootCause(Layer.RIB, "NET-ROUTE-008", ("NET-POD-001",))
+    withheld = [violation("NET-ROUTE-008", Layer.RIB), violation("NET-POD-002")]
+    assert find_root_cause(withheld) == RootCause(Layer.RIB, "NET-ROUTE-008", ("NET-POD-002",))
 
 
 def test_cause_and_effect_share_region():
     east, west = frozenset({"east"}), frozenset({"west"})
     violations = [
-        violation("NET-ADDR-011", regions=east),
+        violation("NET-ADDR-013", regions=east),
         violation("NET-ROUTE-005", regions=west),
-        violation("NET-POD-001", regions=west | east),
-        violation("NET-POD-002", regions=west),
-        violation("NET-POD-003", regions=west),
+        violation("NET-POD-002", regions=west | east),
+        violation("NET-POD-004", regions=west),
+        violation("NET-POD-007", regions=west),
     ]
     cause = find_root_cause(violations)
     assert cause is not None
-    assert (cause.requirement, len(cause.explains)) == ("NET-ROUTE-005", 3), "it explains more than the block's size"
+    assert (cause.requirement, len(cause.explains)) == ("NET-ROUTE-005", 3), "it explains more than the number of nodes"
     assert find_causes(violations[3], violations) == ("NET-ROUTE-005",)
     assert find_causes(violations[1], violations) == (), "an independent cause"
 
@@ -102,15 +95,15 @@ def located(requirement: str, *subjects: str, leaves=()) -> Violation:
 
 
 def test_subject_without_region_matches_any():
-    assert located("NET-POD-001", NodeRef("eastus", "node-1"), "10.0.0.0/24").regions == frozenset()
-    assert located("NET-POD-001").regions == frozenset()
+    assert located("NET-POD-002", NodeRef("eastus", "node-1"), "10.0.0.0/24").regions == frozenset()
+    assert located("NET-POD-002").regions == frozenset()
 
 
 @pytest.mark.parametrize(
     "subject", [ClusterRef("us-east-2"), NodeRef("us-east-2", "node-1"), NodeRef("us-east-2", "us-east")]
 )
 def test_region_is_not_found_in_another_name(subject):
-    effect = located("NET-POD-001", subject)
+    effect = located("NET-POD-002", subject)
     assert effect.regions == {"us-east-2"}
     for region, causes in (("us-east", ()), ("us-east-2", ("NET-ROUTE-005",))):
         assert find_causes(effect, [located("NET-ROUTE-005", ClusterRef(region)), effect]) == causes
@@ -125,14 +118,14 @@ def test_verdict_layer_is_lowest_finding_layer():
 
 # --- the database -------------------------------------------------------------------------------------------------
 
-REGION_DOWN = ("DB-FORM-001", "DB-FORM-004", "DB-FORM-010", "DB-FORM-011", "DB-FORM-012", "DB-FORM-018", "DB-FORM-019")
+REGION_DOWN = ("DB-FORM-001", "DB-FORM-004", "DB-FORM-010", "DB-FORM-011", "DB-FORM-018")
 """The violations caused by the loss of a region's database pods."""
 
 
 @pytest.mark.parametrize(
     ("cause", "layer"),
     [
-        ("NET-ADDR-003", Layer.ADDRESSING),
+        ("NET-ADDR-005", Layer.ADDRESSING),
         ("NET-UNDR-004", Layer.UNDERLAY),
         ("NET-ROUTE-008", Layer.FIB),
         ("NET-MTU-002", Layer.MTU),
@@ -159,11 +152,9 @@ def test_dead_node_precedes_its_symptoms():
 
 
 def test_pending_pods_explain_dns_and_tls_failures():
-    found = find_root_cause(
-        violated("NET-DNS-006", "NET-DNS-008", "SEC-TLS-002", "DB-FORM-001", "DB-FORM-004", "DB-FORM-017")
-    )
+    found = find_root_cause(violated("NET-DNS-006", "SEC-TLS-002", "DB-FORM-001", "DB-FORM-004", "DB-FORM-017"))
     assert found is not None
-    assert (found.requirement, len(found.explains)) == ("DB-FORM-017", 5)
+    assert (found.requirement, len(found.explains)) == ("DB-FORM-017", 4)
 
 
 def test_dns_failure_is_cause_if_pods_run():
@@ -178,7 +169,7 @@ def test_survival_goal_explains_failed_failover():
     assert diagnose("DB-SURV-001", "DB-SURV-012") == (Layer.SQL, "DB-SURV-012")
 
 
-@pytest.mark.parametrize("unrelated", ["SEC-TLS-011", "SEC-TLS-008", "DB-FORM-020", "DB-FORM-023", "DB-FORM-015"])
+@pytest.mark.parametrize("unrelated", ["SEC-TLS-008", "DB-FORM-020", "DB-FORM-015"])
 def test_violation_without_service_impact_explains_nothing(unrelated):
     cause = find_root_cause(violated(unrelated, *REGION_DOWN))
     assert cause is not None
@@ -187,7 +178,7 @@ def test_violation_without_service_impact_explains_nothing(unrelated):
 
 
 def test_expired_certificate_explains_handshake_failures():
-    assert diagnose("SEC-TLS-002", "SEC-TLS-005", "SEC-TLS-012", *REGION_DOWN) == (Layer.TLS, "SEC-TLS-012")
+    assert diagnose("SEC-TLS-002", "SEC-TLS-012", *REGION_DOWN) == (Layer.TLS, "SEC-TLS-012")
 
 
 def test_direct_effects_are_acyclic():
@@ -197,15 +188,15 @@ def test_direct_effects_are_acyclic():
 @pytest.mark.parametrize(
     ("effects", "cause"),
     [
-        (("DB-FORM-001", "DB-FORM-010", "DB-SURV-001", "NET-POL-005", "NET-POL-010", "NET-POL-021"), "NET-POL-005"),
-        (("NET-DNS-006", "DB-FORM-010", "NET-POL-009", "NET-POL-021"), "NET-POL-009"),
-        (("SEC-TLS-005", "NET-POL-008", "DB-FORM-010"), "NET-POL-008"),
-        (("NET-POL-005", "NET-POL-006", "NET-POL-016", "DB-FORM-001"), "NET-POL-016"),
-        (("NET-POL-003", "NET-POL-004", "NET-POL-005", "NET-POL-008", "NET-POL-009", "DB-FORM-001"), "NET-POL-003"),
+        (("DB-FORM-001", "DB-FORM-010", "DB-SURV-001", "NET-POL-005", "DB-FORM-004", "DB-FORM-011"), "NET-POL-005"),
+        (("NET-DNS-006", "DB-FORM-010", "NET-POL-009", "DB-FORM-011"), "NET-POL-009"),
+        (("SEC-TLS-004", "NET-POL-005", "DB-FORM-010"), "NET-POL-005"),
+        (("NET-POL-005", "NET-POL-016", "DB-FORM-001"), "NET-POL-016"),
+        (("NET-POL-003", "NET-POL-004", "NET-POL-005", "NET-POL-009", "DB-FORM-001"), "NET-POL-003"),
         (("NET-POL-007", "NET-POL-011", "NET-POL-013", "NET-POL-014"), "NET-POL-014"),
         (("NET-POL-007", "NET-POL-013", "NET-POL-022"), "NET-POL-022"),
-        (("NET-POL-005", "NET-POL-006", "NET-POL-019"), "NET-POL-019"),
-        (("NET-POL-001", "NET-POL-005", "NET-POL-006"), "NET-POL-001"),
+        (("NET-POL-005", "NET-POL-019"), "NET-POL-019"),
+        (("NET-POL-001", "NET-POL-005"), "NET-POL-001"),
         (("NET-POL-005", "NET-POL-011", "NET-POD-004"), "NET-POD-004"),
     ],
 )
@@ -214,7 +205,7 @@ def test_policy_error_precedes_its_symptoms(effects, cause):
 
 
 def test_unhealthy_database_is_not_attributed_to_policy():
-    assert diagnose("DB-FORM-001", "NET-POL-010", "NET-POL-021") == (Layer.SQL, "DB-FORM-001")
+    assert diagnose("DB-FORM-001", "DB-FORM-004", "DB-FORM-011") == (Layer.SQL, "DB-FORM-001")
 
 
 def test_missing_route_precedes_policy_symptoms():
@@ -226,45 +217,40 @@ def test_permissive_policy_does_not_explain_outage():
     assert find_causes(violation("DB-FORM-001"), found) == ()
 
 
-@pytest.mark.parametrize(
-    "latent", ["NET-UNDR-014", "NET-ROUTE-004", "MESH-CP-016", "NET-DNS-014", "NET-DNS-016", "NET-ADDR-011"]
-)
+@pytest.mark.parametrize("latent", ["NET-UNDR-014", "NET-ROUTE-004", "MESH-CP-015", "NET-DNS-014", "NET-DNS-016"])
 def test_latent_violation_does_not_explain_outage(latent):
-    found = violated(latent, "NET-POD-001", "NET-POD-002", "DB-FORM-001")
+    found = violated(latent, "NET-POD-002", "DB-FORM-001")
     cause = find_root_cause(found)
     assert cause is not None
-    assert cause.requirement == "NET-POD-001"
+    assert cause.requirement == "NET-POD-002"
     assert latent not in find_causes(violation("DB-FORM-001"), found)
 
 
 def test_service_impact_precedes_exposure():
-    assert diagnose("NET-DNS-003", "NET-UNDR-014", "NET-ROUTE-004") == (Layer.DNS, "NET-DNS-003")
+    assert diagnose("NET-DNS-001", "NET-UNDR-014", "NET-ROUTE-004") == (Layer.DNS, "NET-DNS-001")
     assert diagnose("NET-UNDR-014", "NET-ROUTE-004") == (Layer.UNDERLAY, "NET-UNDR-014")
     assert diagnose("NET-MTU-009", "NET-ROUTE-015", "NET-UNDR-014") == (Layer.UNDERLAY, "NET-UNDR-014")
 
 
-def test_node_size_and_clock_offset_do_not_explain_packet_loss():
-    small = violated("NET-UNDR-019", "NET-POD-001", "DB-FORM-017")
-    assert find_causes(violation("NET-POD-001"), small) == ()
-    assert "NET-UNDR-019" in find_causes(violation("DB-FORM-017"), small)
+def test_clock_offset_does_not_explain_packet_loss():
     skewed = violated("NET-UNDR-020", "NET-DNS-006", "SEC-TLS-012")
     assert find_causes(violation("NET-DNS-006"), skewed) == ()
     assert "NET-UNDR-020" in find_causes(violation("SEC-TLS-012"), skewed)
 
 
 def test_packet_loss_does_not_explain_config_error():
-    found = violated("NET-POD-001", "NET-DNS-003", "NET-DNS-006")
-    assert find_causes(violation("NET-DNS-003"), found) == ()
-    assert "NET-POD-001" in find_causes(violation("NET-DNS-006"), found)
-    assert diagnose("NET-POD-001", "NET-DNS-003", "NET-DNS-006", "DB-FORM-001") == (Layer.POLICY, "NET-POD-001")
+    found = violated("NET-POD-002", "NET-DNS-001", "NET-DNS-006")
+    assert find_causes(violation("NET-DNS-001"), found) == ()
+    assert "NET-POD-002" in find_causes(violation("NET-DNS-006"), found)
+    assert diagnose("NET-POD-002", "NET-DNS-001", "NET-DNS-006", "DB-FORM-001") == (Layer.POLICY, "NET-POD-002")
 
 
 def test_underlay_fault_explains_unreadable_config():
-    assert find_causes(violation("NET-DNS-003"), violated("NET-UNDR-006")) == ("NET-UNDR-006",)
+    assert find_causes(violation("NET-DNS-001"), violated("NET-UNDR-006")) == ("NET-UNDR-006",)
 
 
 def test_pod_network_does_not_explain_unreadable_api_objects():
     found = violated("NET-ADDR-006", "NET-ROUTE-013", "SEC-TLS-009")
-    assert find_causes(violation("SEC-TLS-004"), found) == ("SEC-TLS-009",)
-    assert find_causes(violation("DB-FORM-023"), found) == ()
+    assert find_causes(violation("SEC-TLS-006"), found) == ("SEC-TLS-009",)
+    assert find_causes(violation("DB-FORM-020"), found) == ()
     assert "NET-ROUTE-013" in find_causes(violation("DB-FORM-022"), found)

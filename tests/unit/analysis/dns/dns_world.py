@@ -214,7 +214,6 @@ def _responses_in(lab: LabTopology, region: LabRegion) -> list[DnsResponse]:
                     code="NXDOMAIN",
                 )
             )
-        responses.append(response(QueryPurpose.PRIVATE, "host.kube-dns.kube-system", other.name, code="NXDOMAIN"))
         for address, port in targets_of(lab, other):
             direct = response(QueryPurpose.ABSENT, "absent", other.name, code="NXDOMAIN")
             direct = replace(direct, server=address, port=port, direct=True, server_region=other.name)

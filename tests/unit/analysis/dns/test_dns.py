@@ -17,12 +17,10 @@ MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIV
 JUDGES = {
     "NET-DNS-001": test_config.test_remote_zones_are_forwarded,
     "NET-DNS-002": test_config.test_no_cluster_forwards_its_own_zone,
-    "NET-DNS-003": test_config.test_zones_match_namespaces,
     "NET-DNS-004": test_config.test_servers_accept_corefile,
     "NET-DNS-005": test_config.test_upstreams_respond,
-    "NET-DNS-006": test_resolution.test_database_pod_names_resolve,
+    "NET-DNS-006": test_resolution.test_database_names_resolve,
     "NET-DNS-007": test_resolution.test_short_names_resolve_inside_database_pods,
-    "NET-DNS-008": test_resolution.test_headless_services_list_all_members,
     "NET-DNS-009": test_resolution.test_not_ready_pods_are_published,
     "NET-DNS-010": test_resolution.test_nonexistent_names_return_nxdomain,
     "NET-DNS-011": test_config.test_caches_expire_within_budget,
@@ -30,8 +28,6 @@ JUDGES = {
     "NET-DNS-013": test_resolution.test_remote_zones_resolve_over_tcp,
     "NET-DNS-014": test_config.test_servers_and_upstreams_are_redundant,
     "NET-DNS-016": test_config.test_forwarding_config_is_persistent,
-    "NET-DNS-018": test_resolution.test_remote_kube_system_names_do_not_resolve,
-    "NET-DNS-019": test_resolution.test_database_pods_have_planned_fqdn,
 }
 
 
@@ -178,18 +174,19 @@ def test_misspelled_zone_gets_suggestion(lab, plan, dns):
     a, _, c = regions(lab)
     typo = c.replace("ope", "poe") if "ope" in c else c.replace("west", "wset")
     broken = rewrite(dns, a, lambda text: text.replace(f"{c}.svc", f"{typo}.svc"))
-    verdict = test_config.test_zones_match_namespaces(plan, broken)
-    line = corefile(lab, lab.regions[0]).splitlines().index(f"{c}.svc.cluster.local:53 {{") + 1
+    verdict = test_config.test_remote_zones_are_forwarded(plan, broken)
+    line = corefile(lab, lab.regions[0]).splitlines().index(f"{c}.svc.cluster.local:53 {{") + 3
     assert findings(verdict) == [
-        f"cluster {a}: zone {typo}.svc.cluster.local (coredns/Corefile:{line}): "
-        f"namespace {typo!r} is not planned for any region, did you mean {c!r}?"
+        f"cluster {a}: zone {c}.svc.cluster.local: no server block",
+        f"cluster {a}: zone {typo}.svc.cluster.local: "
+        f"unplanned forward at coredns/Corefile:{line}, did you mean {c!r}?",
     ]
 
 
 def test_missing_namespace(lab, plan, dns):
     broken = replace(dns, namespaces=tuple((region, ()) for region, _ in dns.namespaces))
-    assert test_config.test_zones_match_namespaces(plan, broken).outcome is VIOLATED
-    assert test_config.test_zones_match_namespaces(plan, replace(dns, namespaces=())).outcome is INCONCLUSIVE
+    assert test_config.test_remote_zones_are_forwarded(plan, broken).outcome is VIOLATED
+    assert test_config.test_remote_zones_are_forwarded(plan, replace(dns, namespaces=())).outcome is INCONCLUSIVE
 
 
 def test_extra_brace_reports_line(lab, plan, dns):
@@ -362,23 +359,23 @@ def is_remote_pod_query(lab):
 def test_stale_pod_record(lab, plan, dns):
     a, _, c = regions(lab)
     broken = change(dns, "responses", is_remote_pod_query(lab), addresses=(IPv4Address("10.99.99.99"),))
-    verdict = test_resolution.test_database_pod_names_resolve(plan, broken)
+    verdict = test_resolution.test_database_names_resolve(plan, broken)
     assert verdict.outcome is VIOLATED
-    assert findings(verdict) == [f"database pod names of {c}, queried from {a}: NOERROR 10.99.99.99"]
+    assert findings(verdict) == [f"database names of {c}, queried from {a}: NOERROR 10.99.99.99"]
 
 
 def test_distinguishes_nxdomain_from_timeout(lab, plan, dns):
     absent = change(dns, "responses", is_remote_pod_query(lab), addresses=(), code="NXDOMAIN")
-    assert "NXDOMAIN" in test_resolution.test_database_pod_names_resolve(plan, absent).observed
+    assert "NXDOMAIN" in test_resolution.test_database_names_resolve(plan, absent).observed
     dropped = change(dns, "responses", is_remote_pod_query(lab), addresses=(), code="", outcome=ProbeOutcome.DROPPED)
-    assert "no response" in test_resolution.test_database_pod_names_resolve(plan, dropped).observed
+    assert "no response" in test_resolution.test_database_names_resolve(plan, dropped).observed
 
 
 def test_probe_error_is_inconclusive(lab, plan, dns):
     failed = change(
         dns, "responses", is_remote_pod_query(lab), outcome=ProbeOutcome.INCONCLUSIVE, code="", addresses=()
     )
-    assert test_resolution.test_database_pod_names_resolve(plan, failed).outcome is INCONCLUSIVE
+    assert test_resolution.test_database_names_resolve(plan, failed).outcome is INCONCLUSIVE
 
 
 def test_missing_or_extra_headless_address(lab, plan, dns):
@@ -395,8 +392,8 @@ def test_missing_or_extra_headless_address(lab, plan, dns):
             for a in dns.responses
         ),
     )
-    assert test_resolution.test_headless_services_list_all_members(plan, few).outcome is VIOLATED
-    assert test_resolution.test_headless_services_list_all_members(plan, many).outcome is VIOLATED
+    assert test_resolution.test_database_names_resolve(plan, few).outcome is VIOLATED
+    assert test_resolution.test_database_names_resolve(plan, many).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -410,7 +407,7 @@ def test_missing_or_extra_headless_address(lab, plan, dns):
 )
 def test_wrong_srv_records(lab, plan, dns, values):
     broken = change(dns, "responses", lambda response: response.kind == "SRV", **values)
-    assert test_resolution.test_headless_services_list_all_members(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_database_names_resolve(plan, broken).outcome is VIOLATED
 
 
 def is_public(response):
@@ -420,7 +417,7 @@ def is_public(response):
 def test_public_service_must_resolve(lab, plan, dns):
     c = regions(lab)[2]
     broken = change(dns, "responses", lambda a: is_public(a) and a.region == c, addresses=(), code="NXDOMAIN")
-    verdict = test_resolution.test_headless_services_list_all_members(plan, broken)
+    verdict = test_resolution.test_database_names_resolve(plan, broken)
     assert verdict.outcome is VIOLATED
     assert "cockroachdb-public" in verdict.findings[0].expected
 
@@ -429,7 +426,7 @@ def test_missing_public_service(lab, plan, dns):
     c = regions(lab)[2]
     services = tuple(each for each in dns.services if (each.region, each.headless) != (c, False))
     without = change(dns, "responses", lambda a: is_public(a) and a.region == c, addresses=(), code="NXDOMAIN")
-    verdict = test_resolution.test_headless_services_list_all_members(plan, replace(without, services=services))
+    verdict = test_resolution.test_database_names_resolve(plan, replace(without, services=services))
     assert verdict.outcome is VIOLATED
     assert f"cluster {c}: Service cockroachdb-public not found" in verdict.observed
 
@@ -442,7 +439,7 @@ def test_wrong_address_over_tcp_only(lab, plan, dns):
         lambda response: chosen(response) and response.protocol is ProbeProtocol.TCP,
         addresses=(IPv4Address("10.99.99.99"),),
     )
-    assert test_resolution.test_database_pod_names_resolve(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_database_names_resolve(plan, broken).outcome is VIOLATED
 
 
 def test_tcp_timeout_violates_only_tcp_requirement(lab, plan, dns):
@@ -455,14 +452,8 @@ def test_tcp_timeout_violates_only_tcp_requirement(lab, plan, dns):
         addresses=(),
         targets=(),
     )
-    outcomes = {
-        judge(plan, dropped).outcome
-        for judge in (
-            test_resolution.test_database_pod_names_resolve,
-            test_resolution.test_headless_services_list_all_members,
-        )
-    }
-    assert (outcomes, test_resolution.test_remote_zones_resolve_over_tcp(plan, dropped).outcome) == ({MET}, VIOLATED)
+    assert test_resolution.test_database_names_resolve(plan, dropped).outcome is MET
+    assert test_resolution.test_remote_zones_resolve_over_tcp(plan, dropped).outcome is VIOLATED
 
 
 def test_tcp_response_replaces_truncated_udp(lab, plan, dns):
@@ -470,7 +461,7 @@ def test_tcp_response_replaces_truncated_udp(lab, plan, dns):
         return response.purpose is QueryPurpose.DATABASE_MEMBERS and response.protocol is ProbeProtocol.UDP
 
     assert (
-        test_resolution.test_headless_services_list_all_members(
+        test_resolution.test_database_names_resolve(
             plan, change(dns, "responses", is_udp_headless, truncated=True, addresses=())
         ).outcome
         is MET
@@ -579,26 +570,14 @@ def test_internet_exposure_needs_positive_control(lab, dns):
     assert str(address) in verdict.findings[0].subject
 
 
-def test_private_names_must_not_resolve(lab, plan, dns):
-    private = change(
-        dns,
-        "responses",
-        lambda response: response.purpose is QueryPurpose.PRIVATE,
-        addresses=(IPv4Address("10.1.1.1"),),
-    )
-    assert test_resolution.test_remote_kube_system_names_do_not_resolve(plan, private).outcome is VIOLATED
-    broken = change(dns, "responses", lambda response: response.purpose is QueryPurpose.PRIVATE, code="SERVFAIL")
-    assert test_resolution.test_remote_kube_system_names_do_not_resolve(plan, broken).outcome is INCONCLUSIVE
-
-
 def test_wrong_fqdn(lab, plan, dns):
     broken = change(dns, "members", lambda member: member == dns.members[0], full_name="cockroachdb-0")
-    assert test_resolution.test_database_pods_have_planned_fqdn(plan, broken).outcome is VIOLATED
+    assert test_resolution.test_short_names_resolve_inside_database_pods(plan, broken).outcome is VIOLATED
     unread = change(dns, "members", lambda member: member == dns.members[0], full_name="")
-    assert test_resolution.test_database_pods_have_planned_fqdn(plan, unread).outcome is INCONCLUSIVE
+    assert test_resolution.test_short_names_resolve_inside_database_pods(plan, unread).outcome is INCONCLUSIVE
 
 
-@pytest.mark.parametrize("requirement", [f"NET-DNS-{number:03}" for number in (1, 2, 3, 4, 5, 11, 14, 16)])
+@pytest.mark.parametrize("requirement", [f"NET-DNS-{number:03}" for number in (1, 2, 4, 5, 11, 14, 16)])
 def test_unread_import_is_inconclusive(plan, dns, requirement):
     dns = rewrite(dns, plan.regions[0].name, lambda text: f"{text}\nimport /elsewhere/*.server\n")
     assert JUDGES[requirement](plan, dns).outcome is INCONCLUSIVE
@@ -620,7 +599,7 @@ def test_unknown_upstreams_are_not_redundant(plan, dns):
 
 @pytest.mark.parametrize(
     ("purpose", "requirement"),
-    [(QueryPurpose.DATABASE_POD, "NET-DNS-006"), (QueryPurpose.DATABASE_PUBLIC, "NET-DNS-008")],
+    [(QueryPurpose.DATABASE_POD, "NET-DNS-006"), (QueryPurpose.DATABASE_PUBLIC, "NET-DNS-006")],
 )
 def test_a_single_failed_query_is_a_gap(plan, dns, purpose, requirement):
     first = next(response for response in dns.responses if response.purpose is purpose)

@@ -11,7 +11,6 @@ from meshproof.analysis.formation.members import planned_members
 from meshproof.model.facts import (
     COCKROACHDB,
     POSTGRESQL,
-    BindingSubject,
     CrossRegionRead,
     Database,
     DatabaseNode,
@@ -19,18 +18,14 @@ from meshproof.model.facts import (
     DisruptionBudget,
     Gateway,
     HealthResponse,
-    InitAttempt,
     NodeCapacity,
     NodeLink,
     NodeRole,
     Placement,
     Replica,
     ReplicationCount,
-    RoleBinding,
     StatefulSet,
-    StorageClass,
     SurvivalGoal,
-    VolumeClaim,
     Workloads,
 )
 from meshproof.model.plan import Plan
@@ -128,7 +123,6 @@ def cockroachdb(plan: Plan) -> Database:
         cross_region_reads=_cross_region_reads(plan),
         large_rows=_large_rows(plan),
         health=_health(plan, "/health", "/health?ready=1"),
-        init=(InitAttempt(regions[0], "cockroachdb-0", refused=True, detail="already initialized"),),
         maximum_offset=0.5,
         accepts_region_goal=True,
     )
@@ -227,7 +221,6 @@ def workloads(plan: Plan) -> Workloads:
                 command=command(join_list(plan), region),
                 service="cockroachdb",
                 grace=60.0,
-                storage=(("datadir", database.storage),),
             )
             for region in regions
         ),
@@ -248,36 +241,11 @@ def workloads(plan: Plan) -> Workloads:
             )
             for m in members
         ),
-        claims=tuple(
-            VolumeClaim(
-                m.region, m.region, f"datadir-{m.pod}", "Bound", database.storage, database.storage, storage_class="gp3"
-            )
-            for m in members
-        ),
-        storage_classes=tuple(
-            storage_class
-            for region in regions
-            for storage_class in (
-                StorageClass(region, "gp3", default=True),
-                StorageClass(region, "slow", default=False),
-            )
-        ),
         budgets=tuple(
             DisruptionBudget(
                 region, region, "cockroachdb-budget", "1", "", tuple(m.pod for m in members if m.region == region)
             )
             for region in regions
-        ),
-        bindings=tuple(
-            RoleBinding(
-                region,
-                namespace,
-                "cockroachdb",
-                "cockroachdb",
-                (BindingSubject("ServiceAccount", region, "cockroachdb"),),
-            )
-            for region in regions
-            for namespace in (region, "")
         ),
         capacities=tuple(
             NodeCapacity(
@@ -286,6 +254,4 @@ def workloads(plan: Plan) -> Workloads:
             for region in regions
             for number in range(1, 4)
         ),
-        namespaces=tuple((region, region) for region in regions),
-        service_accounts=tuple((region, "cockroachdb") for region in regions),
     )

@@ -4,12 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.parsers.cockroach import join_variables, parse_start_command
+from meshproof.analysis.parsers.cockroach import join_variables, locate_stores, parse_start_command
 from meshproof.analysis.parsers.shell import split_commands
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.verdict import Outcome
 from meshproof.suites.formation.test_join_list import test_join_lists_cover_all_regions
-from meshproof.suites.formation.test_scheduling import store_volumes
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
 
@@ -155,12 +154,12 @@ def test_variables_of_the_join_list(plan, words, outcome):
     [
         ([], {"data"}),
         (["--store=attrs=ssd,path=/mnt/a,size=90%", "-s", "cockroach-data"], {"data", "extra"}),
-        (["--store=$(DIR)", "--store=/mnt"], set()),
+        (["--store=$(DIR)", "--store=/mnt"], {None, "extra"}),
     ],
 )
-def test_store_volumes(plan, flags, volumes):
+def test_store_volumes(flags, volumes):
     mounts = (("data", "/cockroach/cockroach-data/"), ("logs", "/cockroach/cockroach-data/logs"), ("extra", "/mnt"))
-    assert store_volumes(replace(workloads(plan).stateful_sets[0], command=("start", *flags), mounts=mounts)) == volumes
+    assert set(locate_stores(("start", *flags), mounts)) == volumes
 
 
 @pytest.mark.parametrize(

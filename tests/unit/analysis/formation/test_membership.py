@@ -4,9 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.formation import membership, placement
+from meshproof.analysis.formation import placement
 from meshproof.analysis.formation.members import planned_members
-from meshproof.analysis.formation.membership import check_read_after_write
 from meshproof.model.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
 from meshproof.model.facts.repetition import Repetition
 from meshproof.model.layer import Layer
@@ -14,14 +13,12 @@ from meshproof.model.verdict import Outcome
 from meshproof.suites.formation import (
     test_join_list,
     test_membership,
-    test_namespaces,
     test_placement,
     test_scheduling,
     test_versions,
 )
 from meshproof.suites.formation.test_client_access import (
     test_every_region_reads_and_writes,
-    test_health_endpoints_return_200,
     test_sql_endpoints_are_reachable,
 )
 from meshproof.suites.mtu.test_client_access import test_large_rows_cross_between_regions
@@ -31,54 +28,28 @@ from tests.unit.analysis.formation.database_world import at, change, cockroachdb
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 NOT_APPLICABLE = Outcome.NOT_APPLICABLE
 JUDGES = {
-    "DB-FORM-001": lambda plan, db, objects: membership.check_live_nodes(plan, db),
+    "DB-FORM-001": lambda plan, db, objects: test_membership.test_all_nodes_are_live(plan, db),
     "DB-FORM-002": lambda plan, db, objects: test_membership.test_all_nodes_belong_to_one_database(plan, db),
     "DB-FORM-003": lambda plan, db, objects: test_membership.test_localities_match_regions(plan, db),
-    "DB-FORM-004": lambda plan, db, objects: test_scheduling.test_stateful_sets_have_all_pods_ready(plan, objects),
-    "DB-FORM-005": lambda plan, db, objects: test_membership.test_second_init_is_rejected(db),
-    "DB-FORM-006": lambda plan, db, objects: test_membership.test_pods_wait_for_initialisation(
-        *before_init(db, objects)
-    ),
+    "DB-FORM-004": lambda plan, db, objects: test_scheduling.test_all_pods_are_ready_and_healthy(plan, objects, db),
     "DB-FORM-007": lambda plan, db, objects: test_join_list.test_join_lists_cover_all_regions(plan, objects, db),
     "DB-FORM-008": lambda plan, db, objects: test_membership.test_nodes_advertise_fqdn(plan, db),
     "DB-FORM-009": lambda plan, db, objects: test_versions.test_all_nodes_run_one_version(plan, db, objects),
-    "DB-FORM-010": lambda plan, db, objects: membership.check_links(plan, db),
-    "DB-FORM-011": lambda plan, db, objects: check_read_after_write(plan, db),
-    "DB-FORM-012": lambda plan, db, objects: test_every_region_reads_and_writes(plan, db),
+    "DB-FORM-010": lambda plan, db, objects: test_membership.test_every_node_is_connected_to_every_other(plan, db),
+    "DB-FORM-011": lambda plan, db, objects: test_every_region_reads_and_writes(plan, db),
     "DB-FORM-013": lambda plan, db, objects: test_placement.test_no_range_is_under_replicated(db),
     "DB-FORM-014": lambda plan, db, objects: test_placement.test_replicas_are_spread_over_the_regions(plan, db),
     "DB-FORM-015": lambda plan, db, objects: test_scheduling.test_pods_run_on_separate_nodes(plan, objects),
-    "DB-FORM-016": lambda plan, db, objects: test_scheduling.test_volumes_are_bound_at_their_planned_size(
-        plan, objects
-    ),
     "DB-FORM-017": lambda plan, db, objects: test_scheduling.test_nodes_have_capacity(plan, objects),
     "DB-FORM-018": lambda plan, db, objects: test_sql_endpoints_are_reachable(plan, db),
-    "DB-FORM-019": lambda plan, db, objects: test_health_endpoints_return_200(plan, db),
     "DB-FORM-020": lambda plan, db, objects: test_scheduling.test_disruption_budget_limits_evictions(plan, objects),
-    "DB-FORM-021": lambda plan, db, objects: test_namespaces.test_namespaces_are_in_their_own_clusters_only(
-        plan, objects
-    ),
     "DB-FORM-022": lambda plan, db, objects: test_membership.test_clock_offsets_are_below_limit(plan, db),
-    "DB-FORM-023": lambda plan, db, objects: test_namespaces.test_role_bindings_name_the_namespace_in_use(
-        plan, objects
-    ),
     "NET-MTU-010": lambda plan, db, objects: test_large_rows_cross_between_regions(plan, db),
     "DB-SURV-012": lambda plan, db, objects: placement.check_zone_goals(plan, db),
 }
 
 
-def before_init(database, objects):
-    """Return the facts as they were before `cockroach init`."""
-    waiting = {"status": 503, "detail": '{"error": "node is waiting for cluster initialization", "code": 14}'}
-    health = tuple(
-        replace(response, **waiting) if "ready" in response.path else response for response in database.health
-    )
-    return replace(database, health=health), replace(
-        objects, pods=tuple(replace(pod, ready=False) for pod in objects.pods)
-    )
-
-
-WITHOUT_STAND_IN = {"DB-FORM-005", "DB-FORM-006", "DB-FORM-007", "DB-FORM-013"}
+WITHOUT_STAND_IN = {"DB-FORM-007", "DB-FORM-013"}
 """Requirements that do not apply to the stand-in."""
 
 
@@ -141,37 +112,37 @@ def test_empty_facts_are_never_met(plan, requirement):
 
 def test_reports_dead_node(plan, database, first):
     broken = change(database, "nodes", lambda node: replace(node, live=False), lambda node: node.name == "2")
-    verdict = membership.check_live_nodes(plan, broken)
+    verdict = test_membership.test_all_nodes_are_live(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"database in {first}: 2 live nodes; {first}/cockroachdb-1 not live"]
 
 
 def test_reports_missing_node(plan, database, first):
     broken = change(database, "nodes", lambda node: None, lambda node: node.name == "2")
-    assert findings(membership.check_live_nodes(plan, broken)) == [f"database in {first}: 2 live nodes"]
+    assert findings(test_membership.test_all_nodes_are_live(plan, broken)) == [f"database in {first}: 2 live nodes"]
 
 
 def test_counts_node_despite_wrong_locality(plan, database):
     broken = change(database, "nodes", lambda node: replace(node, region=""), lambda node: node.name == "2")
-    assert membership.check_live_nodes(plan, broken).outcome is MET
+    assert test_membership.test_all_nodes_are_live(plan, broken).outcome is MET
 
 
 def test_replaced_node_is_a_warning(plan, database):
     dead = replace(database.nodes[0], name="10", live=False)
-    verdict = membership.check_live_nodes(plan, replace(database, nodes=(*database.nodes, dead)))
+    verdict = test_membership.test_all_nodes_are_live(plan, replace(database, nodes=(*database.nodes, dead)))
     assert verdict.outcome is MET
     assert "decommission it" in verdict.warnings[0]
 
 
 def test_reports_extra_node(plan, database, first):
     extra = replace(database.nodes[0], name="10", advertised=f"elsewhere.{first}:26257")
-    verdict = membership.check_live_nodes(plan, replace(database, nodes=(*database.nodes, extra)))
+    verdict = test_membership.test_all_nodes_are_live(plan, replace(database, nodes=(*database.nodes, extra)))
     assert findings(verdict) == [f"database in {first}: 4 live nodes"]
 
 
 def test_unknown_liveness_is_inconclusive(plan, database):
     broken = change(database, "nodes", lambda node: replace(node, live=None), lambda node: node.name == "2")
-    assert membership.check_live_nodes(plan, broken).outcome is INCONCLUSIVE
+    assert test_membership.test_all_nodes_are_live(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_reports_second_cluster_id(plan, database):
@@ -208,37 +179,6 @@ def test_reports_missing_region(plan, database, first):
     verdict = test_membership.test_localities_match_regions(plan, replace(database, regions=database.regions[1:]))
     assert verdict.outcome is VIOLATED
     assert f"{first} missing" in verdict.observed
-
-
-def test_accepted_second_init_is_violated(database):
-    broken = change(database, "init", lambda trial: replace(trial, refused=False, detail="cluster initialized"))
-    assert test_membership.test_second_init_is_rejected(broken).outcome is VIOLATED
-
-
-def test_failed_init_attempt_is_inconclusive(database):
-    broken = change(database, "init", lambda trial: replace(trial, refused=None, detail="no exec"))
-    assert test_membership.test_second_init_is_rejected(broken).outcome is INCONCLUSIVE
-
-
-@pytest.mark.parametrize("changes", [{"ready": True}, {"phase": "Pending"}])
-def test_reports_wrong_pod_status_before_init(plan, database, changes):
-    waiting, objects = before_init(database, workloads(plan))
-    broken = change(objects, "pods", lambda pod: replace(pod, **changes), lambda pod: pod.name[-1] == "1")
-    assert len(test_membership.test_pods_wait_for_initialisation(waiting, broken).findings) == 3
-
-
-@pytest.mark.parametrize("status", [200, None])
-def test_reports_wrong_health_status_before_init(plan, database, status):
-    waiting, objects = before_init(database, workloads(plan))
-    other = change(
-        waiting, "health", lambda response: replace(response, status=status), lambda response: response.pod[-1] == "1"
-    )
-    assert len(test_membership.test_pods_wait_for_initialisation(other, objects).findings) == 3
-
-
-def test_pre_init_state_is_not_tested_after_init(plan, database):
-    verdict = test_membership.test_pods_wait_for_initialisation(database, workloads(plan))
-    assert (verdict.outcome, "the database is initialised" in verdict.observed) == (Outcome.NOT_TESTED, True)
 
 
 def test_advertised_name_may_be_short_but_needs_a_pod(plan, database, first):
@@ -282,22 +222,22 @@ def test_blocked_direction_is_one_finding(plan, database):
         lambda link: replace(link, healthy=False, detail="connection refused"),
         lambda link: link.source in sources and link.target in targets,
     )
-    verdict = membership.check_links(plan, broken)
+    verdict = test_membership.test_every_node_is_connected_to_every_other(plan, broken)
     assert findings(verdict) == [f"nodes of {a} -> nodes of {b}: 9 of 9 connections not healthy: connection refused"]
 
 
 @pytest.mark.parametrize("change_link", [lambda link: None, lambda link: replace(link, healthy=None)])
 def test_unreported_link_is_inconclusive(plan, database, change_link):
     broken = change(database, "links", change_link, lambda link: (link.source, link.target) == ("1", "9"))
-    assert membership.check_links(plan, broken).outcome is INCONCLUSIVE
+    assert test_membership.test_every_node_is_connected_to_every_other(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_standby_needs_link_to_primary(stand_in):
     plan, database = stand_in
     lost = change(database, "links", lambda link: None, lambda link: link.source == database.nodes[2].name)
-    assert membership.check_links(plan, lost).outcome is INCONCLUSIVE
+    assert test_membership.test_every_node_is_connected_to_every_other(plan, lost).outcome is INCONCLUSIVE
     broken = change(database, "links", lambda link: replace(link, healthy=False), lambda link: True)
-    assert membership.check_links(plan, broken).outcome is VIOLATED
+    assert test_membership.test_every_node_is_connected_to_every_other(plan, broken).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -388,7 +328,7 @@ def test_reports_stale_or_failed_read(plan, database, first, seen, outcome):
     broken = change(
         database, "cross_region_reads", lambda read: replace(read, seen=seen), lambda item: item.written_in == first
     )
-    verdict = check_read_after_write(plan, broken)
+    verdict = test_every_region_reads_and_writes(plan, broken)
     assert (verdict.outcome, len(verdict.findings)) == (outcome, 2)
 
 
@@ -427,13 +367,13 @@ def test_reports_unready_pod(plan, database, first, status):
         lambda response: replace(response, status=status),
         lambda response: response.path.endswith("ready=1") and at(first, "cockroachdb-2")(response),
     )
-    verdict = test_health_endpoints_return_200(plan, broken)
+    verdict = test_scheduling.test_all_pods_are_ready_and_healthy(plan, workloads(plan), broken)
     assert findings(verdict) == [f"{first}/cockroachdb-2: {status or 'no response'}"]
 
 
 def test_unprobed_pod_is_inconclusive(plan, database, first):
     broken = change(database, "health", lambda response: None, at(first, "cockroachdb-2"))
-    assert test_health_endpoints_return_200(plan, broken).outcome is INCONCLUSIVE
+    assert test_scheduling.test_all_pods_are_ready_and_healthy(plan, workloads(plan), broken).outcome is INCONCLUSIVE
 
 
 def test_planned_member_count(plan, stand_in):
@@ -457,3 +397,12 @@ def test_a_tenth_node_is_not_blamed_on_start_flags(requirement, node, outcome):
     plan = aws_calico("demo", engine=COCKROACHDB).plan
     database = replace(cockroachdb(plan), nodes=(*cockroachdb(plan).nodes, node))
     assert JUDGES[requirement](plan, database, workloads(plan)).outcome is outcome
+
+
+def test_unready_pod_that_responds_to_other_pods_indicates_a_host_firewall(plan, database, first):
+    objects = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, ready=2), at(first))
+    objects = change(objects, "pods", lambda pod: replace(pod, ready=False), at(first, "cockroachdb-2"))
+    assert test_scheduling.test_all_pods_are_ready_and_healthy(plan, objects, database).layer is Layer.POLICY
+    failing = change(database, "health", lambda response: replace(response, status=503), at(first, "cockroachdb-2"))
+    verdict = test_scheduling.test_all_pods_are_ready_and_healthy(plan, objects, failing)
+    assert (verdict.outcome, verdict.layer) == (VIOLATED, None)

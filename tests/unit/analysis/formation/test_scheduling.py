@@ -6,25 +6,17 @@ import pytest
 
 from meshproof.model.facts import (
     COCKROACHDB,
-    BindingSubject,
     DisruptionBudget,
     Gap,
     NodeCapacity,
-    RoleBinding,
-    StorageClass,
 )
 from meshproof.model.verdict import Outcome
-from meshproof.suites.formation.test_namespaces import (
-    test_namespaces_are_in_their_own_clusters_only,
-    test_role_bindings_name_the_namespace_in_use,
-)
 from meshproof.suites.formation.test_scheduling import (
     allowed_disruptions,
+    test_all_pods_are_ready_and_healthy,
     test_disruption_budget_limits_evictions,
     test_nodes_have_capacity,
     test_pods_run_on_separate_nodes,
-    test_stateful_sets_have_all_pods_ready,
-    test_volumes_are_bound_at_their_planned_size,
 )
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation import database_world
@@ -32,6 +24,10 @@ from tests.unit.analysis.formation.database_world import GIB, at, change, worklo
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 A, B, C = "us-east-1", "us-east-2", "us-west-1"
+
+
+def check_readiness(plan, objects):
+    return test_all_pods_are_ready_and_healthy(plan, objects, database_world.cockroachdb(plan))
 
 
 @pytest.fixture
@@ -57,13 +53,10 @@ def with_gap(objects, collection, region=B):
 @pytest.mark.parametrize(
     ("judge", "collection"),
     [
-        (test_stateful_sets_have_all_pods_ready, "stateful_sets"),
+        (check_readiness, "stateful_sets"),
         (test_pods_run_on_separate_nodes, "pods"),
-        (test_volumes_are_bound_at_their_planned_size, "claims"),
-        (test_volumes_are_bound_at_their_planned_size, "storage_classes"),
         (test_nodes_have_capacity, "capacities"),
         (test_disruption_budget_limits_evictions, "budgets"),
-        (test_role_bindings_name_the_namespace_in_use, "bindings"),
     ],
 )
 def test_list_error_is_inconclusive(plan, objects, judge, collection):
@@ -78,21 +71,19 @@ def test_list_error_is_inconclusive(plan, objects, judge, collection):
 def test_reports_unready_pod_with_phase(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: replace(sts, ready=2), at(B))
     broken = change(broken, "pods", lambda pod: replace(pod, ready=False, phase="Pending"), at(B, "cockroachdb-2"))
-    verdict = test_stateful_sets_have_all_pods_ready(plan, broken)
+    verdict = check_readiness(plan, broken)
     assert findings(verdict) == [f"{B}: StatefulSet cockroachdb: 2 of 3 Ready; cockroachdb-2 is Pending"]
 
 
 def test_reports_scaled_stateful_set(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: replace(sts, replicas=2, ready=2), at(B))
-    assert test_stateful_sets_have_all_pods_ready(plan, broken).cause == "the StatefulSet was scaled"
+    assert check_readiness(plan, broken).cause == "the StatefulSet was scaled"
 
 
 def test_reports_missing_stateful_set(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: None, at(B))
     broken = change(broken, "pods", lambda pod: None, at(B))
-    assert findings(test_stateful_sets_have_all_pods_ready(plan, broken)) == [
-        f"{B}: pods of Service {B}/cockroachdb: not found"
-    ]
+    assert findings(check_readiness(plan, broken)) == [f"{B}: pods of Service {B}/cockroachdb: not found"]
 
 
 def test_reports_colocated_pods(plan, objects):
@@ -108,54 +99,6 @@ def test_ignores_unscheduled_pods(plan, objects):
 
 
 # --- volumes ------------------------------------------------------------------------------------------------------
-
-
-def test_reports_missing_default_class(plan, objects):
-    broken = change(objects, "storage_classes", lambda sc: replace(sc, default=False), at(B))
-    assert findings(test_volumes_are_bound_at_their_planned_size(plan, broken)) == [
-        f"cluster {B}: no default among StorageClasses gp3 and slow"
-    ]
-    broken = change(objects, "storage_classes", lambda sc: None, at(B))
-    assert findings(test_volumes_are_bound_at_their_planned_size(plan, broken)) == [
-        f"cluster {B}: there is no StorageClass"
-    ]
-
-
-def test_second_default_class_is_a_warning(plan, objects):
-    more = replace(objects, storage_classes=(*objects.storage_classes, StorageClass(B, "other", default=True)))
-    verdict = test_volumes_are_bound_at_their_planned_size(plan, more)
-    assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
-
-
-def test_reports_unbound_claim(plan, objects):
-    broken = change(
-        objects,
-        "claims",
-        lambda claim: replace(claim, phase="Pending", size=None, storage_class=""),
-        at(B, "datadir-cockroachdb-1"),
-    )
-    verdict = test_volumes_are_bound_at_their_planned_size(plan, broken)
-    assert findings(verdict) == [f"{B}: volume claim datadir-cockroachdb-1: Pending"]
-    assert verdict.cause == "there is no default StorageClass"
-
-
-@pytest.mark.parametrize(("requested", "size", "outcome"), [(2, 2, VIOLATED), (1, 0.5, VIOLATED), (1, 2, MET)])
-def test_a_volume_has_its_planned_size(plan, objects, requested, size, outcome):
-    planned = plan.database.storage
-    broken = change(
-        objects,
-        "claims",
-        lambda claim: replace(claim, requested=int(requested * planned), size=int(size * planned)),
-        at(B),
-    )
-    assert test_volumes_are_bound_at_their_planned_size(plan, broken).outcome is outcome
-
-
-def test_reports_missing_claim(plan, objects):
-    broken = change(objects, "claims", lambda claim: None, at(B, "datadir-cockroachdb-1"))
-    assert findings(test_volumes_are_bound_at_their_planned_size(plan, broken)) == [
-        f"{B}/cockroachdb-1: no PersistentVolumeClaim"
-    ]
 
 
 # --- capacity -----------------------------------------------------------------------------------------------------
@@ -259,67 +202,10 @@ def test_zero_disruptions_is_a_warning(plan, objects):
 # --- namespaces and bindings --------------------------------------------------------------------------------------
 
 
-def test_reports_missing_and_misplaced_namespaces(plan, objects):
-    broken = replace(objects, namespaces=((A, A), (B, B), (B, A)))
-    assert findings(test_namespaces_are_in_their_own_clusters_only(plan, broken)) == [
-        f"cluster {C}: namespace {C} not found",
-        f"cluster {B}: namespace {A}, which is planned for {A}",
-    ]
-
-
-def test_custom_namespace_is_a_warning(plan, objects):
-    named = replace(plan, database=replace(plan.database, namespaces=((A, "crdb"), (B, B), (C, C))))
-    facts = replace(objects, namespaces=((A, "crdb"), (B, B), (C, C)))
-    verdict = test_namespaces_are_in_their_own_clusters_only(named, facts)
-    assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
-
-
-def test_shared_namespace_with_cluster_domains_is_no_warning(plan, objects):
-    shared = ((A, "crdb"), (B, "crdb"), (C, "crdb"))
-    regions = tuple(replace(region, cluster_domain=f"cluster.{region.name}") for region in plan.regions)
-    named = replace(plan, regions=regions, database=replace(plan.database, namespaces=shared))
-    verdict = test_namespaces_are_in_their_own_clusters_only(named, replace(objects, namespaces=shared))
-    assert (verdict.outcome, len(verdict.warnings)) == (MET, 0)
-
-
-def test_reports_subject_in_other_namespace(plan, objects):
-    other = (BindingSubject("ServiceAccount", "default", "cockroachdb"),)
-    broken = change(objects, "bindings", lambda binding: replace(binding, subjects=other), at(B))
-    assert findings(test_role_bindings_name_the_namespace_in_use(plan, broken)) == [
-        f"{B}: RoleBinding cockroachdb: default",
-        f"{B}: ClusterRoleBinding cockroachdb: default",
-    ]
-
-
-def test_ignores_unrelated_bindings(plan, objects):
-    others = RoleBinding(
-        B,
-        B,
-        "reader",
-        "reader",
-        (BindingSubject("ServiceAccount", "meshproof", "verifier"), BindingSubject("User", "", "x")),
-    )
-    assert (
-        test_role_bindings_name_the_namespace_in_use(
-            plan, replace(objects, bindings=(*objects.bindings, others))
-        ).outcome
-        is MET
-    )
-    assert (
-        test_role_bindings_name_the_namespace_in_use(plan, replace(objects, bindings=(others,))).outcome is INCONCLUSIVE
-    )
-
-
-def test_other_service_account_is_a_warning(plan, objects):
-    broken = replace(objects, service_accounts=((A, "default"), (B, "cockroachdb"), (C, "cockroachdb")))
-    verdict = test_role_bindings_name_the_namespace_in_use(plan, broken)
-    assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
-
-
 @pytest.mark.parametrize(("timeout", "remarks"), [(None, 0), (1, 3), (20, 0)])
 def test_strict_liveness_probe_is_a_remark(timeout, remarks):
     plan = aws_calico("demo", engine="cockroachdb").plan
     facts = change(
         database_world.workloads(plan), "stateful_sets", lambda each: replace(each, liveness_timeout=timeout)
     )
-    assert len(test_stateful_sets_have_all_pods_ready(plan, facts).warnings) == remarks
+    assert len(check_readiness(plan, facts).warnings) == remarks

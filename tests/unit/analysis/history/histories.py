@@ -7,9 +7,8 @@ from dataclasses import replace
 from hypothesis import strategies as st
 
 from meshproof.analysis.history.anomaly import AnomalyKind
-from meshproof.analysis.history.bank import INITIAL_BALANCES
 from meshproof.analysis.history.check import check_history
-from meshproof.model.facts.operation import BANK_ACCOUNTS, Operation, OperationResult, OperationType
+from meshproof.model.facts.operation import Operation, OperationResult, OperationType
 
 OK, FAILED, UNKNOWN = OperationResult.OK, OperationResult.FAILED, OperationResult.UNKNOWN
 EAST, WEST, SOUTH = "us-east-1", "us-west-1", "us-east-2"
@@ -50,13 +49,11 @@ def definite_anomalies(anomalies):
 
 
 class SequentialModel:
-    """A sequential model of all four workloads."""
+    """A sequential model of both workloads."""
 
     def __init__(self) -> None:
         self.ledger: list[int] = []
-        self.balances = list(INITIAL_BALANCES)
         self.registers: dict[str, int] = {}
-        self.counter = 0
 
     def do(self, operation: Operation) -> tuple[bool, tuple[int, ...]]:
         """Apply an operation and return (precondition held, output)."""
@@ -65,13 +62,6 @@ class SequentialModel:
                 self.ledger.append(entry)
             case OperationType.READ_LEDGER, _:
                 return True, tuple(self.ledger)
-            case OperationType.TRANSFER, (source, target, amount):
-                if self.balances[source] < amount:
-                    return False, ()
-                self.balances[source] -= amount
-                self.balances[target] += amount
-            case OperationType.READ_BANK, _:
-                return True, tuple(self.balances)
             case OperationType.WRITE, (value,):
                 self.registers[operation.key] = value
             case OperationType.READ, _:
@@ -80,32 +70,22 @@ class SequentialModel:
                 if self.registers.get(operation.key) != old:
                     return False, ()
                 self.registers[operation.key] = new
-            case OperationType.INCREMENT, _:
-                self.counter += 1
-                return True, (self.counter,)
-            case OperationType.READ_COUNTER, _:
-                return True, (self.counter,)
         return True, ()
 
 
 KEYS = {
     OperationType.APPEND: ["ledger"],
     OperationType.READ_LEDGER: ["ledger"],
-    OperationType.TRANSFER: ["bank"],
-    OperationType.READ_BANK: ["bank"],
     OperationType.READ: ["r1", "r2"],
     OperationType.WRITE: ["r1", "r2"],
     OperationType.COMPARE_AND_SET: ["r1", "r2"],
-    OperationType.INCREMENT: ["counter"],
-    OperationType.READ_COUNTER: ["counter"],
 }
 
 
 def _values(op_type: OperationType, number: int) -> st.SearchStrategy[tuple[int, ...]]:
-    account, small = st.integers(0, BANK_ACCOUNTS - 1), st.integers(0, 3)
+    small = st.integers(0, 3)
     return {
         OperationType.APPEND: st.just((number,)),
-        OperationType.TRANSFER: st.tuples(account, account, st.integers(1, 120)),
         OperationType.WRITE: st.tuples(small),
         OperationType.COMPARE_AND_SET: st.tuples(small, small),
     }.get(op_type, st.just(()))
@@ -164,10 +144,8 @@ def correct_histories(draw, op_types=tuple(OperationType), size=24, late=True):
     end = max(clock)
     reads = [
         (OperationType.READ_LEDGER, "ledger"),
-        (OperationType.READ_BANK, "bank"),
         (OperationType.READ, "r1"),
         (OperationType.READ, "r2"),
-        (OperationType.READ_COUNTER, "counter"),
     ]
     finals = []
     for region in (EAST, WEST, SOUTH) * draw(st.integers(1, 2)):

@@ -12,9 +12,8 @@ from meshproof.analysis.history.anomaly import AnomalyKind
 from meshproof.analysis.history.check import check_history
 from meshproof.analysis.history.linearizable import first_nonlinearizable, observed_value
 from meshproof.analysis.history.register import check_register
-from meshproof.analysis.history.transfers import apply_transfers, is_reachable
 from meshproof.model.facts.operation import Operation, OperationType
-from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, correct_histories, definite_anomalies
+from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, correct_histories
 
 FEW_EXAMPLES = settings(max_examples=30, deadline=None)
 
@@ -74,35 +73,6 @@ def test_counterexample_is_not_linearizable(operations):
         assert not is_linearizable(operations, counterexample)
 
 
-@given(
-    st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3), st.integers(1, 6)), max_size=9),
-    st.sets(st.integers(0, 8)),
-    st.tuples(*[st.integers(-2, 2)] * 4),
-)
-@FEW_EXAMPLES
-def test_subset_search_matches_brute_force(transfers, committed, off):
-    end = tuple(
-        a + b
-        for a, b in zip(
-            apply_transfers((9,) * 4, [t for n, t in enumerate(transfers) if n in committed]), off, strict=True
-        )
-    )
-    candidates = chain.from_iterable(combinations(transfers, size) for size in range(len(transfers) + 1))
-    assert is_reachable((9,) * 4, end, transfers) == any(
-        apply_transfers((9,) * 4, chosen) == end for chosen in candidates
-    )
-
-
-@given(
-    st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3), st.integers(1, 6)), max_size=12),
-    st.sets(st.integers(0, 11)),
-)
-@FEW_EXAMPLES
-def test_truncated_search_has_no_false_negative(transfers, committed):
-    end = apply_transfers((9,) * 4, [transfer for n, transfer in enumerate(transfers) if n in committed])
-    assert is_reachable((9,) * 4, end, transfers, limit=2) is not False
-
-
 class TestSeededAnomalies:
     """One anomaly in an otherwise valid history."""
 
@@ -139,39 +109,6 @@ class TestSeededAnomalies:
         assume(index is not None)
         finals[index] = replace(finals[index], output=finals[index].output + finals[index].output[:1])
         assert AnomalyKind.DUPLICATE in {anomaly.kind for anomaly in check_history(operations, finals)}
-
-    @given(
-        correct_histories(op_types=(OperationType.TRANSFER, OperationType.READ_BANK), late=False, size=12), st.data()
-    )
-    @FEW_EXAMPLES
-    def test_lost_transfer(self, history, data):
-        operations, finals = history
-        committed = [
-            o for o in operations if o.op_type is OperationType.TRANSFER and o.result is OK and o.value[0] != o.value[1]
-        ]
-        assume(committed)
-        source, target, amount = data.draw(st.sampled_from(committed)).value
-        finals = [
-            replace(final, output=apply_transfers(final.output, [(target, source, amount)]))
-            for final in finals
-            if final.op_type is OperationType.READ_BANK
-        ]
-        candidates = [o.value for o in operations if o.op_type is OperationType.TRANSFER and o.result is UNKNOWN]
-        mandatory = [o.value for o in operations if o.op_type is OperationType.TRANSFER and o.result is OK]
-        choices = chain.from_iterable(combinations(candidates, size) for size in range(len(candidates) + 1))
-        valid = any(apply_transfers((100,) * 8, [*mandatory, *chosen]) == finals[0].output for chosen in choices)
-        negative = any(balance < 0 for balance in finals[0].output)
-        assert bool(definite_anomalies(check_history(operations, finals))) == (not valid or negative)
-
-    @given(correct_histories(op_types=(OperationType.INCREMENT, OperationType.READ_COUNTER)), st.data())
-    @FEW_EXAMPLES
-    def test_lost_increment(self, history, data):
-        operations, finals = history
-        committed = [o for o in operations if o.op_type is OperationType.INCREMENT and o.result is OK]
-        assume(len(committed) > 1)
-        chosen, other = data.draw(st.permutations(committed))[:2]
-        operations = [replace(o, output=other.output) if o is chosen else o for o in operations]
-        assert AnomalyKind.LOST_UPDATE in {anomaly.kind for anomaly in check_history(operations, finals)}
 
     @given(
         correct_histories(op_types=(OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET), size=12),

@@ -2,36 +2,20 @@
 
 from __future__ import annotations
 
-from itertools import chain
-
 import pytest
 
 from meshproof.analysis.history.anomaly import AnomalyKind
-from meshproof.analysis.history.bank import INITIAL_BALANCES
 from meshproof.analysis.history.check import check_history
 from meshproof.model.facts.operation import OperationType
-from tests.unit.analysis.history.histories import EAST, FAILED, OK, SOUTH, UNKNOWN, WEST, HistoryBuilder, kinds
+from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, WEST, HistoryBuilder, kinds
 
-APPEND, READ_LEDGER, TRANSFER, READ_BANK = (
-    OperationType.APPEND,
-    OperationType.READ_LEDGER,
-    OperationType.TRANSFER,
-    OperationType.READ_BANK,
-)
+APPEND, READ_LEDGER = OperationType.APPEND, OperationType.READ_LEDGER
 READ, WRITE, CAS = OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET
-INCREMENT, READ_COUNTER = OperationType.INCREMENT, OperationType.READ_COUNTER
 
 
 def anomaly_kinds(script, finals=1):
     """Return the anomaly kinds, treating the last `finals` operations as final reads."""
     return kinds(script.operations[:-finals], script.operations[-finals:])
-
-
-def balances(*changes):
-    changed = list(INITIAL_BALANCES)
-    for account, amount in changes:
-        changed[account] += amount
-    return tuple(changed)
 
 
 class TestLedger:
@@ -141,85 +125,6 @@ class TestLedger:
         assert kinds(self.appended(UNKNOWN).operations) == []
 
 
-class TestBank:
-    @pytest.mark.parametrize(
-        ("results", "last", "expected"),
-        [
-            ([OK, OK], balances((0, -15), (1, 10), (2, 5)), []),
-            ([OK, OK], balances((0, -10), (1, 10)), [AnomalyKind.LOST_WRITE]),
-            ([OK, UNKNOWN], balances((0, -10), (1, 10)), []),
-            ([OK, UNKNOWN], balances((0, -15), (1, 10), (2, 5)), []),
-            ([OK, FAILED], balances((0, -15), (1, 10), (2, 5)), [AnomalyKind.ABORTED_READ]),
-            ([OK, UNKNOWN], balances((0, -20), (1, 10), (2, 10)), [AnomalyKind.UNEXPLAINED_BALANCES]),
-            ([OK, OK], balances((0, -15), (1, 10)), [AnomalyKind.WRONG_TOTAL]),
-            ([OK, OK], balances((0, -15), (1, 10), (2, 5))[:-1], [AnomalyKind.WRONG_TOTAL]),
-            (
-                [OK, OK],
-                balances((0, -115), (1, 110), (2, 5)),
-                [AnomalyKind.NEGATIVE_BALANCE, AnomalyKind.UNEXPLAINED_BALANCES],
-            ),
-        ],
-    )
-    def test_final_read(self, results, last, expected):
-        history = HistoryBuilder("bank")
-        for value, result in zip([(0, 1, 10), (0, 2, 5)], results, strict=True):
-            history(TRANSFER, value, result=result)
-        history(READ_BANK, output=last)
-        assert anomaly_kinds(history) == expected
-
-    def test_read_skew(self):
-        history = HistoryBuilder("bank")
-        history(TRANSFER, (0, 1, 10), at=0, until=5)
-        history(READ_BANK, output=balances((0, -10)), at=1, until=2)
-        history(READ_BANK, output=balances((0, -10), (1, 10)), at=9)
-        assert anomaly_kinds(history) == [AnomalyKind.WRONG_TOTAL]
-
-    def test_stale_read(self):
-        history = HistoryBuilder("bank")
-        history(TRANSFER, (0, 1, 10))
-        history(READ_BANK, output=INITIAL_BALANCES)
-        history(READ_BANK, output=balances((0, -10), (1, 10)))
-        assert anomaly_kinds(history) == [AnomalyKind.STALE_READ]
-
-    def test_retry_applied_twice(self):
-        history = HistoryBuilder("bank")
-        history(TRANSFER, (0, 1, 10), result=UNKNOWN)
-        history(TRANSFER, (0, 1, 10), retry_of=0, attempt=2)
-        history(READ_BANK, output=balances((0, -20), (1, 20)))
-        assert anomaly_kinds(history) == [AnomalyKind.APPLIED_TWICE]
-
-    def test_divergent_regions(self):
-        history = HistoryBuilder("bank")
-        history(TRANSFER, (0, 1, 10))
-        history(READ_BANK, output=balances((0, -10), (1, 10)), region=EAST)
-        history(READ_BANK, output=INITIAL_BALANCES, region=WEST)
-        assert AnomalyKind.DIVERGENT in anomaly_kinds(history, finals=2)
-
-    @pytest.mark.parametrize(
-        ("second_round", "expected"),
-        [
-            ((True, True), []),
-            ((False, True), [AnomalyKind.DIVERGENT]),
-            ((None, None), [AnomalyKind.UNDECIDED]),
-        ],
-    )
-    def test_second_round_decides(self, second_round, expected):
-        """An indeterminate transfer that only the later read observes is a late commit or a divergence."""
-        history = HistoryBuilder("bank")
-        history(TRANSFER, (0, 1, 10), result=UNKNOWN)
-        rounds = [(False, True), *([second_round] if None not in second_round else [])]
-        for region, visible in zip((EAST, WEST) * len(rounds), chain.from_iterable(rounds), strict=True):
-            history(READ_BANK, output=balances((0, -10), (1, 10)) if visible else INITIAL_BALANCES, region=region)
-        assert anomaly_kinds(history, finals=2 * len(rounds)) == expected
-
-    def test_search_limit(self):
-        history = HistoryBuilder("bank")
-        for n in range(60):
-            history(TRANSFER, (n % 8, (n * 3 + 1) % 8, 1 + n * n % 89), result=UNKNOWN)
-        history(READ_BANK, output=balances((0, -1), (1, 1)))
-        assert anomaly_kinds(history) in ([], [AnomalyKind.UNDECIDED])
-
-
 class TestRegister:
     def test_stale_read(self):
         history = HistoryBuilder("r")
@@ -327,69 +232,6 @@ class TestRegister:
         for n in range(300):
             history(WRITE, (n,), result=UNKNOWN if n % 2 else OK)
             history(READ, output=(n - n % 2,))
-        assert kinds(history.operations) == []
-
-
-class TestCounter:
-    @pytest.mark.parametrize(
-        ("results", "last", "expected"),
-        [
-            ([OK, OK], 2, []),
-            ([OK, UNKNOWN], 2, []),
-            ([OK, UNKNOWN], 1, []),
-            ([OK, FAILED], 2, [AnomalyKind.ABORTED_READ]),
-            ([UNKNOWN, UNKNOWN], 3, [AnomalyKind.UNEXPECTED_VALUE]),
-        ],
-    )
-    def test_bounds(self, results, last, expected):
-        history = HistoryBuilder("counter")
-        for n, result in enumerate(results, 1):
-            history(INCREMENT, output=(n,) if result is OK else (), result=result)
-        history(READ_COUNTER, output=(last,))
-        assert anomaly_kinds(history) == expected
-
-    def test_lost_increment(self):
-        history = HistoryBuilder("counter")
-        history(INCREMENT, output=(1,))
-        history(INCREMENT, output=(2,))
-        history(READ_COUNTER, output=(1,))
-        assert set(anomaly_kinds(history)) == {AnomalyKind.LOST_WRITE, AnomalyKind.NON_MONOTONIC}
-
-    def test_lost_update(self):
-        history = HistoryBuilder("counter")
-        history(INCREMENT, output=(1,), at=0, until=5)
-        history(INCREMENT, output=(1,), at=1, until=4)
-        history(READ_COUNTER, output=(1,), at=9)
-        assert AnomalyKind.LOST_UPDATE in anomaly_kinds(history)
-
-    def test_non_monotonic_read(self):
-        history = HistoryBuilder("counter")
-        history(INCREMENT, result=UNKNOWN)
-        history(READ_COUNTER, output=(1,))
-        history(READ_COUNTER, output=(0,), region=SOUTH)
-        (anomaly,) = check_history(history.operations, ())
-        assert anomaly.kind is AnomalyKind.NON_MONOTONIC
-        assert anomaly.explanation == (
-            "counter: operation 2 in us-east-2 returned 0, 1.000 s after operation 1 returned 1"
-        )
-
-    def test_allows_deliberately_stale_read(self):
-        history = HistoryBuilder("counter")
-        history(INCREMENT, output=(1,))
-        history(READ_COUNTER, output=(0,), stale=True)
-        history(READ_COUNTER, output=(1,))
-        assert anomaly_kinds(history) == []
-
-    def test_retry_applied_twice(self):
-        history = HistoryBuilder("counter")
-        history(INCREMENT, result=UNKNOWN)
-        history(INCREMENT, output=(2,), retry_of=0, attempt=2)
-        history(READ_COUNTER, output=(2,))
-        assert anomaly_kinds(history) == [AnomalyKind.APPLIED_TWICE]
-
-    def test_unset_counter(self):
-        history = HistoryBuilder("counter")
-        history(READ_COUNTER, output=())
         assert kinds(history.operations) == []
 
 

@@ -24,12 +24,6 @@ def test_valid_register_histories(history):
     assert check_history(*history) == ()
 
 
-@given(correct_histories(op_types=(OperationType.TRANSFER, OperationType.READ_BANK), size=40, late=False))
-@settings(max_examples=40, deadline=None)
-def test_valid_bank_histories(history):
-    assert check_history(*history) == ()
-
-
 @given(correct_histories(late=False))
 @settings(max_examples=40, deadline=None)
 def test_always_decided_without_late_commits(history):

@@ -29,7 +29,6 @@ from meshproof.suites.mtu.test_encapsulation import (
     check_encapsulated,
     check_external_tunnel_packets,
     pcap_files,
-    test_no_pod_address_in_outer_headers,
 )
 from meshproof.suites.underlay.test_encapsulation import (
     test_tunnels_are_closed_to_internet,
@@ -133,8 +132,7 @@ def build_facts(**changes):
 
 def verdicts(facts, plan=PLAN, underlay=None):
     return {
-        "NET-MTU-004": check_encapsulated(plan, inventory(), facts),
-        "NET-MTU-005": test_no_pod_address_in_outer_headers(plan, Addressing((), ()), facts),
+        "NET-MTU-004": check_encapsulated(plan, inventory(), Addressing((), ()), facts),
         "NET-MTU-009": check_external_tunnel_packets(plan, facts, underlay or admin_ssh_control(LAB)),
         "NET-UNDR-010": test_underlay_carries_tunnel_packets(plan, inventory(), facts),
     }
@@ -185,7 +183,7 @@ def test_empty_facts_are_inconclusive():
 
 def test_unencapsulated_probe_names_direction():
     facts = build_facts(captures=(captured(A, request=plain_packet(A, B)), captured(B, request=plain_packet(A, B))))
-    assert violated(facts) == {"NET-MTU-004", "NET-MTU-005"}
+    assert violated(facts) == {"NET-MTU-004"}
     (finding,) = verdicts(facts)["NET-MTU-004"].findings
     assert finding.subject == f"{A.name} -> {B.name}"
     assert "not encapsulated" in finding.observed
@@ -194,8 +192,8 @@ def test_unencapsulated_probe_names_direction():
 def test_unmarked_leak_violates_only_leak_requirement():
     stray = plain_packet(B, A, protocol=6, marked=False)
     facts = build_facts(captures=(captured(A, extra=(stray,)), captured(B)))
-    assert violated(facts) == {"NET-MTU-005"}
-    (finding,) = verdicts(facts)["NET-MTU-005"].findings
+    assert violated(facts) == {"NET-MTU-004"}
+    (finding,) = verdicts(facts)["NET-MTU-004"].findings
     assert finding.subject == A.name
     assert f"{pod(B).address} -> {pod(A).address} (TCP)" in finding.observed
 
@@ -237,13 +235,13 @@ def test_ipip_needs_no_port_or_vni():
     captures = tuple(
         captured(node, request=vxlan_packet(A, B, **header), reply=vxlan_packet(B, A, **header)) for node in (A, B)
     )
-    verdict = check_encapsulated(plan, inventory(), build_facts(tunnels=devices, captures=captures))
+    verdict = check_encapsulated(plan, inventory(), Addressing((), ()), build_facts(tunnels=devices, captures=captures))
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
 def test_uncaptured_successful_probe_is_inconclusive():
     facts = build_facts(captures=(captured(A, request="lost", reply="lost"), captured(B)))
-    assert inconclusive(facts) == {"NET-MTU-004", "NET-MTU-005"}
+    assert inconclusive(facts) == {"NET-MTU-004"}
 
 
 def test_ignores_lost_probe_in_covered_direction():
@@ -253,13 +251,13 @@ def test_ignores_lost_probe_in_covered_direction():
 
 def test_uncaptured_direction_is_inconclusive():
     facts = build_facts(captures=(captured(A, reply="lost"),))
-    assert inconclusive(facts) == {"NET-MTU-004", "NET-MTU-005"}
-    assert verdicts(facts)["NET-MTU-005"].findings[0].subject == f"{B.region} -> {A.region}"
+    assert inconclusive(facts) == {"NET-MTU-004"}
+    assert verdicts(facts)["NET-MTU-004"].findings[0].subject == f"{B.region} -> {A.region}"
 
 
 def test_capture_gap_affects_only_capture_requirements():
     gap = Gap.of_node(A.region, A.name, "capture", "Operation not permitted", ("captures",))
-    assert inconclusive(build_facts(gaps=(gap,))) == {"NET-MTU-004", "NET-MTU-005"}
+    assert inconclusive(build_facts(gaps=(gap,))) == {"NET-MTU-004"}
 
 
 def test_merges_pcap_files_per_host():

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 
 import pytest
 
 from meshproof.model.facts import (
-    AddressPool,
     BulkTransfer,
     Gap,
     Mtu,
@@ -25,8 +24,6 @@ from meshproof.model.verdict import Outcome
 from meshproof.suites.mtu.test_path_mtu import (
     test_bulk_transfers_do_not_stall,
     test_encapsulation_is_consistent,
-    test_flannel_is_removed,
-    test_no_ipip_on_azure,
     test_path_mtu_equals_pod_mtu,
     test_pod_mtu_allows_for_overhead,
     test_pod_mtu_is_consistent,
@@ -294,7 +291,7 @@ def test_unstarted_transfer_is_inconclusive():
     )
 
 
-# --- NET-MTU-006, 007, 008, 011 -------------------------------------------------------------------------------------
+# --- NET-MTU-006, 008 -----------------------------------------------------------------------------------------------
 
 
 def consistency(world):
@@ -332,29 +329,10 @@ def test_unknown_encapsulation_is_inconclusive():
     assert consistency(unobserved).outcome is Outcome.INCONCLUSIVE
 
 
-def ipip(world):
-    return test_no_ipip_on_azure(world.plan, world.inventory, world.addressing, world.components)
-
-
-AZURE = replace(WORLD, plan=plan_for("azure", 1500))
-
-
-def test_ipip_check_applies_only_to_azure():
-    assert ipip(WORLD).outcome is Outcome.NOT_APPLICABLE
-    assert ipip(AZURE).outcome is Outcome.MET
-
-
-def test_detects_ipip_in_plan_pools_and_nodes():
-    planned = replace(AZURE, plan=vary(AZURE.plan, encapsulation=Encapsulation.IPIP))
-    assert ipip(planned).findings[0].subject == "the plan"
-    pool = AddressPool("us-east-2", "spare", IPv4Network("192.168.70.0/24"), True, False, "ipip", "always", 26)
-    assert "pool spare" in ipip(AZURE.add("addressing", "pools", pool)).findings[0].subject
-    tunnels = AZURE.edit("components", "datapaths", lambda item: replace(item, encapsulation="ipip"))
-    assert ipip(tunnels).outcome is Outcome.VIOLATED
-
-
-def test_unobserved_azure_nodes_are_inconclusive():
-    assert ipip(AZURE.edit("components", "datapaths", remove_item)).outcome is Outcome.INCONCLUSIVE
+@pytest.mark.parametrize(("cloud", "is_dropped"), [("azure", True), ("aws", False)])
+def test_ipip_is_not_planned_on_azure(cloud, is_dropped):
+    world = replace(WORLD, plan=vary(plan_for(cloud, 1500), encapsulation=Encapsulation.IPIP))
+    assert (consistency(world).findings[0].subject == "the plan") is is_dropped
 
 
 def test_consistent_mtu_is_met():
@@ -371,38 +349,6 @@ def test_detects_different_pod_mtu():
 def test_unknown_mtu_is_inconclusive():
     assert test_pod_mtu_is_consistent(PLAN, INVENTORY, mtu_facts()).outcome is Outcome.INCONCLUSIVE
     assert test_pod_mtu_is_consistent(TWO_REGIONS, INVENTORY, Mtu()).outcome is Outcome.INCONCLUSIVE
-
-
-def flannel(world):
-    return test_flannel_is_removed(world.plan, world.inventory, world.forwarding)
-
-
-def test_absent_flannel_is_met():
-    assert flannel(WORLD).outcome is Outcome.MET
-
-
-@pytest.mark.parametrize("name", ["flannel.1", "flannel-wg", "cni0"])
-def test_detects_flannel_device(name):
-    first = WORLD.forwarding.links[0]
-    verdict = flannel(WORLD.add("forwarding", "links", replace(first, name=name)))
-    assert verdict.outcome is Outcome.VIOLATED
-    assert verdict.findings[0].observed == f"device {name}"
-
-
-def test_detects_k3s_network_policy_controller():
-    started = WORLD.edit(
-        "inventory",
-        "nodes",
-        lambda node: replace(node, annotations=(("k3s.io/node-args", '["server","--flannel-backend","none"]'),)),
-    )
-    verdict = flannel(started)
-    assert verdict.outcome is Outcome.VIOLATED
-    assert "--disable-network-policy" in verdict.findings[0].observed
-
-
-def test_unobserved_devices_are_inconclusive():
-    unobserved = WORLD.edit("forwarding", "links", remove_item, lambda link: link.node == "us-east-1-node-2")
-    assert flannel(unobserved).outcome is Outcome.INCONCLUSIVE
 
 
 def with_database_pod(**fields):

@@ -37,7 +37,7 @@ from meshproof.suites.reachability.test_database_paths import (
     test_kernel_selects_route_to_database,
 )
 from meshproof.suites.reachability.test_idle import test_conntrack_outlasts_keepalive, test_idle_connections_survive
-from meshproof.suites.reachability.test_loss import test_every_source_port_works, test_loss_within_budget
+from meshproof.suites.reachability.test_loss import test_loss_within_budget
 from meshproof.suites.reachability.test_performance import (
     test_jitter_within_budget,
     test_latency_within_budget_and_like_peers,
@@ -130,16 +130,18 @@ def test_loss_is_violated_only_if_significant(changed, values, expected):
     assert result(test_loss_within_budget(PLAN, loss(changed, **values), IdleConnections())) == expected
 
 
-@pytest.mark.parametrize(("delayed", "expected"), [(0, (VIOLATED, [X[1]])), (12, (MET, []))])
-def test_random_loss_is_not_a_bad_ecmp_path(delayed, expected):
+@pytest.mark.parametrize(("delayed", "places"), [(0, [X[1]]), (12, [])])
+def test_random_loss_is_not_a_bad_ecmp_path(delayed, places):
     facts = loss(lambda p: X in (p.source, p.target), stuck=(40000, 40002), delayed=delayed)
-    assert result(test_every_source_port_works(PLAN, facts)) == expected
+    findings = test_loss_within_budget(PLAN, facts, IdleConnections()).findings
+    assert [str(each.subject) for each in findings if "flows kept failing" in each.observed] == places
 
 
-@pytest.mark.parametrize(("delayed", "outcome"), [(0, MET), (2, INCONCLUSIVE)])
-def test_kernel_that_moves_flows_cannot_rule_out_a_dead_path(delayed, outcome):
+@pytest.mark.parametrize("delayed", [0, 2])
+def test_kernel_that_moves_flows_cannot_rule_out_a_dead_path(delayed):
     facts = loss(lambda p: p.source == X, held=False, delayed=delayed)
-    assert test_every_source_port_works(vary(PLAN, encapsulation=Encapsulation.VXLAN), facts).outcome is outcome
+    verdict = test_loss_within_budget(vary(PLAN, encapsulation=Encapsulation.VXLAN), facts, IdleConnections())
+    assert [gap.expected for gap in verdict.gaps] == ["flows that keep their path"] * bool(delayed)
 
 
 @pytest.mark.parametrize(
@@ -266,13 +268,8 @@ def test_one_stuck_flow_does_not_hide_lost_datagrams():
     facts = loss(lambda p: X in (p.source, p.target), lost_datagrams=12)
     stuck = (replace(each, stuck=(40000,)) if each.pair.source == X else each for each in facts.samples)
     facts = PacketLoss(tuple(stuck))
-    assert (
-        test_every_source_port_works(PLAN, facts).outcome,
-        result(test_loss_within_budget(PLAN, facts, IdleConnections())),
-    ) == (
-        MET,
-        (VIOLATED, [X[1]]),
-    )
+    assert result(test_loss_within_budget(PLAN, facts, IdleConnections())) == (VIOLATED, [X[1]])
+    assert "UDP echoes lost" in test_loss_within_budget(PLAN, facts, IdleConnections()).observed
 
 
 def database_ports(changed, **values):

@@ -8,9 +8,9 @@ import pytest
 
 from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.analysis.reachability.sampling import choose_pairs
-from meshproof.model.facts import AgentHealth, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
+from meshproof.model.facts import AgentHealth, ProbeOutcome, ReachabilityMatrix, Sampling
 from meshproof.model.verdict import Outcome
-from meshproof.suites.reachability.test_matrix import check_between_clusters, check_inside_clusters, check_node_pairs
+from meshproof.suites.reachability.test_matrix import check_between_clusters, check_inside_clusters
 from tests.unit.analysis.world import World, healthy_world
 
 PODS_PER_NODE = 3
@@ -37,7 +37,7 @@ def sample_of(matrix: ReachabilityMatrix) -> ReachabilityMatrix:
 
 def test_met_verdict_reports_coverage(sampled: World) -> None:
     for verdict in (
-        check_between_clusters(sampled.plan, sampled.reachability, ProbeProtocol.TCP),
+        check_between_clusters(sampled.plan, sampled.inventory, sampled.reachability),
         check_inside_clusters(sampled.plan, sampled.reachability),
         check_source_preserved(sampled.inventory, sampled.reachability),
     ):
@@ -48,15 +48,15 @@ def test_met_verdict_reports_coverage(sampled: World) -> None:
 def test_warns_of_sampling_for_any_outcome(sampled: World) -> None:
     dropped = tuple(replace(probe, outcome=ProbeOutcome.DROPPED) for probe in sampled.reachability.probes)
     for matrix in (sampled.reachability, replace(sampled.reachability, probes=dropped)):
-        (remark,) = check_node_pairs(sampled.plan, sampled.inventory, matrix).warnings
+        (remark,) = check_between_clusters(sampled.plan, sampled.inventory, matrix).warnings
         assert "10% of pod pairs" in remark
     unsampled = replace(sampled.reachability, sampling=None)
-    assert not check_node_pairs(sampled.plan, sampled.inventory, unsampled).warnings
+    assert not check_between_clusters(sampled.plan, sampled.inventory, unsampled).warnings
 
 
 def test_full_matrix_requires_all_pod_pairs(sampled: World) -> None:
     unexplained = replace(sampled.reachability, sampling=None)
-    verdict = check_between_clusters(sampled.plan, unexplained, ProbeProtocol.TCP)
+    verdict = check_between_clusters(sampled.plan, sampled.inventory, unexplained)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "sample" not in verdict.observed
 
@@ -77,7 +77,7 @@ def test_omitted_node_pair_is_gap(sampled: World, same_cluster: bool) -> None:
     verdict = (
         check_inside_clusters(sampled.plan, incomplete)
         if same_cluster
-        else check_between_clusters(sampled.plan, incomplete, ProbeProtocol.TCP)
+        else check_between_clusters(sampled.plan, sampled.inventory, incomplete)
     )
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert target.node in verdict.observed

@@ -11,6 +11,7 @@ from meshproof.model.facts import (
     CloudRoute,
     FibRoute,
     Forwarding,
+    Inventory,
     NetworkDevice,
     RouteTarget,
     SecurityRule,
@@ -103,7 +104,10 @@ def node(*cidrs):
 def test_blocks_are_the_pod_cidrs_of_nodes():
     addressing = read_addressing(EAST, [node("192.168.64.0/26", "fd00::/64")], [])
     assert [block.cidr for block in addressing.blocks] == [network("192.168.64.0/26")]
-    assert test_allocation.test_blocks_are_in_pod_cidr(PLAN, addressing).outcome is Outcome.VIOLATED
+    assert (
+        test_allocation.test_pod_ips_are_in_pod_cidr(PLAN, Inventory((), (), ()), addressing).outcome
+        is Outcome.VIOLATED
+    )
 
 
 def test_addresses_from_the_vpc_must_be_declared():

@@ -5,18 +5,17 @@ from datetime import timedelta
 
 import pytest
 
-from meshproof.analysis.certificate_names import matches_hostname
+from meshproof.analysis.certificate_names import chains_to, matches_hostname
 from meshproof.model.facts import DatabasePort, Gap, LoginKind
 from meshproof.model.verdict import Outcome
 from meshproof.suites.tls.test_authentication import (
-    chains_to,
     test_console_requires_https,
     test_login_requires_credentials,
     test_plaintext_is_rejected,
     test_published_passwords_are_rejected,
-    test_served_certificates_match_fqdn,
     test_untrusted_nodes_are_rejected,
 )
+from meshproof.suites.tls.test_certificates import test_node_certificates_have_planned_sans
 from tests.unit.analysis.tls.tls_world import (
     AT,
     EAST,
@@ -37,7 +36,7 @@ JUDGE_BY_ATTEMPT = {
     LoginKind.PUBLISHED_PASSWORD: test_published_passwords_are_rejected,
     LoginKind.FOREIGN_NODE: test_untrusted_nodes_are_rejected,
 }
-JUDGES = (*dict.fromkeys(JUDGE_BY_ATTEMPT.values()), test_console_requires_https, test_served_certificates_match_fqdn)
+JUDGES = (*dict.fromkeys(JUDGE_BY_ATTEMPT.values()), test_console_requires_https)
 LOGIN_JUDGES = tuple(dict.fromkeys(JUDGE_BY_ATTEMPT.values()))
 
 
@@ -113,7 +112,7 @@ def test_console_with_untrusted_ca():
         conforming_tls(), "presented", lambda s: console(s) and s.region == EAST, chain=(foreign,), verified=False
     )
     assert outcome(test_console_requires_https, tls) is Outcome.VIOLATED
-    assert outcome(test_served_certificates_match_fqdn, tls) is Outcome.MET
+    assert outcome(test_node_certificates_have_planned_sans, tls) is Outcome.MET
 
 
 def test_console_without_tls():
@@ -136,16 +135,16 @@ def test_reports_hostname_mismatch(port):
     served = replace(NODES[EAST], names=("localhost", f"cockroachdb-0.{EAST}.svc.cluster.local"))
     where = lambda handshake: handshake.region == EAST and handshake.port is port  # noqa: E731
     tls = change(conforming_tls(), "presented", where, chain=(served,), verified=False)
-    verdict = test_served_certificates_match_fqdn(PLAN, tls)
+    verdict = test_node_certificates_have_planned_sans(PLAN, tls)
     assert verdict.outcome is Outcome.VIOLATED
-    assert port.value in verdict.findings[0].subject.lower()
+    assert port.value in verdict.findings[-1].subject.lower()
 
 
 def test_reports_unexplained_verification_failure():
     tls = change(
         conforming_tls(), "presented", lambda s: bool(s.verified), verified=False, detail="unsupported purpose"
     )
-    assert outcome(test_served_certificates_match_fqdn, tls) is Outcome.VIOLATED
+    assert outcome(test_node_certificates_have_planned_sans, tls) is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -155,7 +154,7 @@ def test_reports_unexplained_verification_failure():
 def test_other_defects_are_not_hostname_errors(fields):
     served = replace(NODES[EAST], **fields)
     tls = change(conforming_tls(), "presented", lambda s: s.region == EAST, chain=(served,), verified=False)
-    assert outcome(test_served_certificates_match_fqdn, tls) is Outcome.MET
+    assert outcome(test_node_certificates_have_planned_sans, tls) is Outcome.MET
 
 
 @pytest.mark.parametrize(

@@ -10,13 +10,12 @@ from meshproof.model.verdict import Outcome
 from meshproof.suites.tls.test_certificates import (
     check_subjects,
     test_all_regions_trust_planned_ca,
-    test_ca_key_is_not_exposed,
     test_certificate_validity,
     test_key_file_modes,
     test_node_and_client_secrets_exist,
     test_node_certificates_are_regional,
     test_node_certificates_have_planned_sans,
-    test_root_key_is_not_mounted,
+    test_privileged_keys_are_not_exposed,
 )
 from tests.unit.analysis.tls.tls_world import (
     AT,
@@ -36,12 +35,11 @@ from tests.unit.analysis.tls.tls_world import (
 )
 
 JUDGES = (
-    test_ca_key_is_not_exposed,
+    test_privileged_keys_are_not_exposed,
     test_key_file_modes,
     test_all_regions_trust_planned_ca,
     test_node_certificates_are_regional,
     test_node_certificates_have_planned_sans,
-    test_root_key_is_not_mounted,
     test_node_and_client_secrets_exist,
     check_subjects,
     test_certificate_validity,
@@ -81,7 +79,7 @@ def test_forbidden_secrets_are_inconclusive(judge):
     assert verdict_of(judge, replace(tls, gaps=(gap,))).outcome is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("judge", [test_ca_key_is_not_exposed, test_key_file_modes, test_root_key_is_not_mounted])
+@pytest.mark.parametrize("judge", [test_privileged_keys_are_not_exposed, test_key_file_modes])
 def test_missing_files_are_inconclusive(judge):
     tls = without(conforming_tls(), "files", lambda file: file.region == EAST)
     assert verdict_of(judge, tls).outcome is Outcome.INCONCLUSIVE
@@ -171,19 +169,19 @@ def test_the_consoles_own_certificate_may_have_any_subject():
 def test_finds_ca_key_in_any_secret():
     entry = SecretEntry(EAST, EAST, "backup", "notes.txt", (), digest("ca"))
     tls = replace(conforming_tls(), secrets=(*conforming_tls().secrets, entry))
-    assert "backup" in violated(test_ca_key_is_not_exposed, tls)
+    assert "backup" in violated(test_privileged_keys_are_not_exposed, tls)
 
 
 def test_finds_ca_key_in_pod():
     tls = change(
         conforming_tls(), "files", lambda file: (file.region, file.private_key) == (EAST, True), is_ca_key=True
     )
-    assert "node.key" in violated(test_ca_key_is_not_exposed, tls)
+    assert "node.key" in violated(test_privileged_keys_are_not_exposed, tls)
 
 
 def test_region_without_keys_is_inconclusive():
     tls = without(conforming_tls(), "secrets", lambda entry: entry.private_key and entry.region == EAST)
-    assert verdict_of(test_ca_key_is_not_exposed, tls).outcome is Outcome.INCONCLUSIVE
+    assert verdict_of(test_privileged_keys_are_not_exposed, tls).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("secret", [NODE_SECRET, CLIENT_SECRET])
@@ -220,7 +218,7 @@ def test_certificates_may_be_world_readable():
 def test_finds_root_key_under_any_name():
     mounted = replace(conforming_tls().files[1], path="/cockroach/cockroach-certs/x", key=digest("root"))
     tls = replace(conforming_tls(), files=(*conforming_tls().files, mounted))
-    assert "the root client key" in violated(test_root_key_is_not_mounted, tls)
+    assert "the root client key" in violated(test_privileged_keys_are_not_exposed, tls)
 
 
 @pytest.mark.parametrize(
@@ -252,7 +250,7 @@ def test_any_name_of_another_region_counts(name):
 def test_root_key_without_root_certificate(path, outcome):
     tls = without(conforming_tls(), "secrets", lambda entry: entry.secret == CLIENT_SECRET)
     tls = change(tls, "files", lambda file: file.private_key, path=path, key=ROOT.key)
-    assert test_root_key_is_not_mounted(PLAN, tls).outcome is outcome
+    assert test_privileged_keys_are_not_exposed(PLAN, tls).outcome is outcome
 
 
 def test_the_key_must_be_that_of_the_leaf():

@@ -70,11 +70,9 @@ JUDGES: dict[str, Callable[[CloudWorld], Verdict]] = {
     "NET-UNDR-002": lambda w: test_vpc.test_node_subnets_route_to_internet(w.plan, w.networks),
     "NET-UNDR-003": lambda w: test_vpc.test_vpcs_are_connected(w.plan, w.networks),
     "NET-UNDR-004": lambda w: test_vpc.test_routes_lead_to_remote_vpcs(w.plan, w.networks),
-    "NET-UNDR-005": lambda w: test_vpc.test_peerings_allow_traffic(w.plan, w.networks),
     "NET-UNDR-006": lambda w: test_security_groups.test_security_groups_allow_ping(w.plan, w.networks),
-    "NET-UNDR-009": lambda w: test_security_groups.test_security_groups_allow_bgp(w.plan, w.inventory, w.networks),
     "NET-UNDR-010": lambda w: test_security_groups.test_security_groups_allow_tunnel(w.plan, w.networks),
-    "NET-UNDR-011": lambda w: test_security_groups.test_security_groups_allow_mesh_control_plane(
+    "NET-UNDR-011": lambda w: test_security_groups.test_security_groups_allow_required_ports(
         w.plan, w.inventory, w.networks
     ),
     "NET-UNDR-013": lambda w: test_security_groups.test_security_groups_are_as_planned(w.plan, w.networks),
@@ -83,12 +81,9 @@ JUDGES: dict[str, Callable[[CloudWorld], Verdict]] = {
         w.plan, w.networks
     ),
     "NET-UNDR-016": lambda w: test_vpc.test_source_dest_check_permits_pod_traffic(w.plan, w.networks, w.addressing),
-    "NET-UNDR-018": lambda w: test_security_groups.test_security_groups_allow_intra_cluster_ports(
-        w.plan, w.inventory, w.networks
-    ),
     "NET-MTU-002": lambda w: test_security_groups.test_security_groups_allow_pmtu_discovery(w.plan, w.networks),
 }
-CLOUD_SPECIFIC = {"aws": {"NET-UNDR-009", "NET-UNDR-016"}, "azure": {"NET-UNDR-005", "NET-UNDR-013"}}
+CLOUD_SPECIFIC = {"aws": {"NET-UNDR-016"}, "azure": {"NET-UNDR-013"}}
 """Requirements that apply to only one of the two lab profiles."""
 
 

@@ -29,15 +29,12 @@ from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
 from meshproof.suites.underlay.test_nodes import (
     test_administrator_reaches_ssh_and_api,
-    test_bgp_port_is_unfiltered,
     test_clock_offsets_are_within_budget,
     test_internal_ports_are_closed_to_internet,
-    test_intra_cluster_ports_are_unfiltered,
     test_ip_forwarding_is_persistent,
-    test_mesh_control_plane_port_is_unfiltered,
-    test_nodes_have_capacity_for_database,
     test_nodes_ping_across_regions,
     test_paths_between_regions_are_private,
+    test_required_ports_are_unfiltered,
 )
 from meshproof.suites.underlay.test_peering import check_peering_lost
 from tests.topologies import vary
@@ -150,15 +147,12 @@ def healthy_case(cni=Cni.CALICO_BGP):
 JUDGES = {
     6: lambda s: test_nodes_ping_across_regions(s.world.plan, s.world.inventory, s.world.reachability),
     7: lambda s: test_paths_between_regions_are_private(s.world.plan, s.underlay),
-    9: lambda s: test_bgp_port_is_unfiltered(
+    11: lambda s: test_required_ports_are_unfiltered(
         s.world.plan, s.world.inventory, s.world.configuration, s.world.routing, s.underlay
     ),
-    11: lambda s: test_mesh_control_plane_port_is_unfiltered(s.world.plan, s.world.inventory, s.underlay),
     12: lambda s: test_administrator_reaches_ssh_and_api(s.world.plan, s.underlay),
     14: lambda s: test_internal_ports_are_closed_to_internet(s.underlay, s.networks),
     17: lambda s: test_ip_forwarding_is_persistent(s.world.plan, s.world.inventory, s.underlay),
-    18: lambda s: test_intra_cluster_ports_are_unfiltered(s.world.plan, s.world.inventory, s.underlay),
-    19: lambda s: test_nodes_have_capacity_for_database(s.world.plan, s.world.inventory),
     20: lambda s: test_clock_offsets_are_within_budget(s.world.plan, s.world.inventory, s.underlay),
 }
 
@@ -179,7 +173,7 @@ def finding_texts(case, number):
 @pytest.mark.parametrize("cni", [Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH])
 def test_conforming_facts_are_met(cni):
     assert (
-        unmet(healthy_case(cni)) == {9: "inconclusive"}
+        unmet(healthy_case(cni)) == {11: "inconclusive"}
         if cni is Cni.CILIUM_CLUSTERMESH
         else not unmet(healthy_case(cni))
     )
@@ -297,9 +291,9 @@ def test_incomplete_traces_are_inconclusive():
             11,
             "all 4 nodes of us-east-1 -> us-east-2-node-1 (mesh-control-plane, 6443): no answer",
         ),
-        (PortRole.KUBELET, 18, None),
-        (PortRole.TYPHA, 18, None),
-        (PortRole.API_SERVER, 18, None),
+        (PortRole.KUBELET, 11, None),
+        (PortRole.TYPHA, 11, None),
+        (PortRole.API_SERVER, 11, None),
     ],
 )
 def test_filtered_port_violates_its_requirement(role, number, message):
@@ -368,7 +362,7 @@ def test_probes_cilium_ports():
     case = case.edit(
         "port_probes", lambda probe: replace(probe, outcome=DROPPED), where(role=PortRole.HEALTH, port=4240)
     )
-    assert JUDGES[18](case).outcome is Outcome.VIOLATED
+    assert JUDGES[11](case).outcome is Outcome.VIOLATED
 
 
 def test_missing_port_probe_is_inconclusive():
@@ -377,7 +371,7 @@ def test_missing_port_probe_is_inconclusive():
         remove_item,
         lambda probe: probe.role is PortRole.KUBELET and probe.source.node == "us-east-1-node-2",
     )
-    assert unmet(case) == {18: "inconclusive"}
+    assert unmet(case) == {11: "inconclusive"}
 
 
 def drop_bgp_probes(case, selects=lambda probe: True):
@@ -398,7 +392,7 @@ def from_reflectors(probe):
 
 def test_bgp_timeout_without_md5_is_violation():
     case = drop_bgp_probes(healthy_case(), from_reflectors)
-    assert unmet(case) == {9: "violated"}
+    assert unmet(case) == {11: "violated"}
 
 
 def test_md5_uses_probes_from_non_peers():
@@ -407,7 +401,7 @@ def test_md5_uses_probes_from_non_peers():
 
 def test_md5_timeout_from_all_nodes_is_violation():
     case = drop_bgp_probes(with_tcp_md5(healthy_case()), lambda probe: probe.target.region == WEST)
-    assert unmet(case) == {9: "violated"}
+    assert unmet(case) == {11: "violated"}
 
 
 def test_md5_falls_back_to_session_state():
@@ -415,9 +409,9 @@ def test_md5_falls_back_to_session_state():
     case = case.world_edit("inventory", "nodes", remove_item, lambda node: not node.name.endswith("-1"))
     case = case.edit("port_probes", remove_item, lambda probe: not from_reflectors(probe))
     case = drop_bgp_probes(case)
-    assert JUDGES[9](case).outcome is Outcome.MET
+    assert JUDGES[11](case).outcome is Outcome.MET
     case = case.world_edit("routing", "sessions", lambda session: replace(session, state="Active"))
-    assert JUDGES[9](case).outcome is Outcome.INCONCLUSIVE
+    assert JUDGES[11](case).outcome is Outcome.INCONCLUSIVE
 
 
 # --- from outside ---------------------------------------------------------------------------------------------------
@@ -517,38 +511,6 @@ def test_unread_sysctl_files_are_inconclusive():
     assert unmet(case) == {17: "inconclusive"}
 
 
-@pytest.mark.parametrize("size", [{"cpu": 400}, {"memory": GIB // 2}])
-def test_detects_insufficient_capacity(size):
-    case = healthy_case().world_edit(
-        "inventory", "nodes", lambda node: replace(node, **size), where(name="us-west-1-node-4")
-    )
-    assert unmet(case) == {19: "violated"}
-    assert finding_texts(case, 19)[0].startswith("us-west-1-node-4: ")
-
-
-def test_capacity_ignores_database_and_probe_pods():
-    case = healthy_case()
-    large = Pod(WEST, "kube-system", "large", "us-west-1-node-4", None, False, "Running", True, cpu=3800)
-    assert JUDGES[19](replace(case, world=case.world.add("inventory", "pods", large))).outcome is Outcome.VIOLATED
-    database = replace(large, namespace=WEST, name="cockroachdb-0")
-    probe = replace(large, labels=(("meshproof/owned", "true"),))
-    assert not unmet(replace(case, world=case.world.add("inventory", "pods", database, probe)))
-
-
-def test_ignores_unschedulable_node():
-    case = healthy_case().world_edit(
-        "inventory", "nodes", lambda node: replace(node, cpu=400, schedulable=False), where(name="us-west-1-node-1")
-    )
-    assert not unmet(case)
-
-
-def test_capacity_is_not_tested_without_requests():
-    case = healthy_case()
-    database = replace(case.world.plan.database, cpu=None, memory=None)
-    case = replace(case, world=replace(case.world, plan=replace(case.world.plan, database=database)))
-    assert JUDGES[19](case).outcome is Outcome.NOT_TESTED
-
-
 @pytest.mark.parametrize(("offset", "message"), [(1.5, "1.49 s ahead of"), (-0.3, "304 ms behind")])
 def test_reports_clock_offset_and_uncertainty(offset, message):
     case = healthy_case().edit("clocks", lambda clock: replace(clock, offset=offset), where(node="us-east-2-node-3"))
@@ -605,8 +567,4 @@ def test_peering_loss_disconnects_only_its_pair(change, outcome, verdict):
 def test_every_port_of_a_node_needs_its_own_probe():
     case = healthy_case()
     for attempt in (probe for probe in case.underlay.port_probes if probe.role is PortRole.KUBELET):
-        underlay = case.edit("port_probes", remove_item, attempt.__eq__).underlay
-        assert (
-            test_intra_cluster_ports_are_unfiltered(case.world.plan, case.world.inventory, underlay).outcome
-            is Outcome.INCONCLUSIVE
-        )
+        assert JUDGES[11](case.edit("port_probes", remove_item, attempt.__eq__)).outcome is Outcome.INCONCLUSIVE

@@ -157,14 +157,14 @@ FAULTS = [
         lambda w: w.edit(
             "peerings", lambda p: replace(p, allows_forwarded=False), where(region=EASTUS, peer_region=EUROPE)
         ),
-        ("NET-UNDR-005",),
+        ("NET-UNDR-003",),
         ("eastus-northeurope-peer", "allowForwardedTraffic is off"),
     ),
     CloudFault(
         "traffic forbidden",
         azure,
         lambda w: w.edit("peerings", lambda p: replace(p, allows_traffic=False), where(region=WESTUS)),
-        ("NET-UNDR-005",),
+        ("NET-UNDR-003",),
         ("allowVirtualNetworkAccess is off",),
     ),
     # Routes to the other regions
@@ -247,12 +247,12 @@ FAULTS = [
         ("NET-UNDR-010",),
         ("IP-in-IP (protocol 4)", "rule tunnel opens port 4 of TCP or UDP"),
     ),
-    CloudFault("no rule for BGP", aws, without_rule(OHIO, "bgp"), ("NET-UNDR-009", "NET-UNDR-018"), ("TCP 179",)),
+    CloudFault("no rule for BGP", aws, without_rule(OHIO, "bgp"), ("NET-UNDR-011",), ("TCP 179",)),
     CloudFault(
         "BGP from the local region only",
         aws,
         with_sources(OHIO, "bgp", "10.1.1.0/24"),
-        ("NET-UNDR-009",),
+        ("NET-UNDR-011",),
         ("TCP 179 from 10.0.1.0/24 and 10.2.1.0/24 denied", "allows it only from 10.1.1.0/24"),
     ),
     CloudFault(
@@ -262,7 +262,7 @@ FAULTS = [
         ("NET-UNDR-011",),
         ("TCP 6443 from 10.0.1.0/24 and 10.1.1.0/24",),
     ),
-    CloudFault("no rule for kubelets", aws, without_rule(WEST, "kubelet"), ("NET-UNDR-018",), ("kubelet", "TCP 10250")),
+    CloudFault("no rule for kubelets", aws, without_rule(WEST, "kubelet"), ("NET-UNDR-011",), ("kubelet", "TCP 10250")),
     CloudFault(
         "no rule for PMTU discovery", aws, without_rule(WEST, "path-mtu"), ("NET-MTU-002",), ("ICMP type 3 code 4",)
     ),
@@ -406,14 +406,14 @@ def test_every_judge_has_a_fault() -> None:
 
 @pytest.mark.parametrize("requirement", JUDGES)
 def test_empty_facts_are_inconclusive(requirement: str) -> None:
-    world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
+    world = azure() if requirement in ("NET-UNDR-003", "NET-UNDR-013") else aws()
     empty = world.with_facts(**{family.name: () for family in fields(world.networks)})
     assert JUDGES[requirement](empty).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("requirement", JUDGES)
 def test_unreadable_region_is_inconclusive(requirement: str) -> None:
-    world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
+    world = azure() if requirement in ("NET-UNDR-003", "NET-UNDR-013") else aws()
     region = world.plan.regions[1].name
     unread = world.with_facts(
         **{
@@ -433,7 +433,7 @@ def test_unreadable_region_is_inconclusive(requirement: str) -> None:
         ("networks", {"NET-UNDR-001"}),
         ("route_tables", {"NET-UNDR-002", "NET-UNDR-004"}),
         ("gateways", {"NET-UNDR-002"}),
-        ("peerings", {"NET-UNDR-003", "NET-UNDR-004", "NET-UNDR-005"}),
+        ("peerings", {"NET-UNDR-003", "NET-UNDR-004"}),
     ],
 )
 def test_gap_affects_only_dependent_requirements(part: str, dependent: set[str]) -> None:
@@ -444,14 +444,14 @@ def test_gap_affects_only_dependent_requirements(part: str, dependent: set[str])
 @pytest.mark.parametrize(
     ("requirement", "collection", "change"),
     [
-        ("NET-UNDR-005", "peerings", {"allows_traffic": None}),
+        ("NET-UNDR-003", "peerings", {"allows_traffic": None}),
         ("NET-UNDR-013", "instances", {"groups": ()}),
         ("NET-UNDR-014", "instances", {"groups": ("unknown",)}),
         ("NET-UNDR-016", "instances", {"ip_forwarding": None}),
     ],
 )
 def test_unreported_field_is_inconclusive(requirement: str, collection: str, change: dict) -> None:
-    world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
+    world = azure() if requirement in ("NET-UNDR-003", "NET-UNDR-013") else aws()
     assert JUDGES[requirement](world.edit(collection, lambda item: replace(item, **change))).outcome is (
         Outcome.INCONCLUSIVE
     )

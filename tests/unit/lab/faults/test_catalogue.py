@@ -16,14 +16,12 @@ CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}
 FAULTS = [pytest.param(fault, id=f"{profile}-{fault.name}") for profile in CATALOGUE for fault in CATALOGUE[profile]]
 MISSING_CAPABILITIES = {"aws-calico": {"tunnel-map", "encryption"}, "azure-cilium": {"bgp", "encryption"}}
 COCKROACHDB_ONLY = {
-    "DB-FORM-005",
-    "DB-FORM-006",
     "DB-FORM-007",
     "DB-FORM-013",
 }
 K3S_ONLY = {"MESH-CP-013", "MESH-CP-019"}
 UNPROVEN = {
-    "aws-calico": {"NET-MTU-007", *COCKROACHDB_ONLY},
+    "aws-calico": COCKROACHDB_ONLY,
     "azure-cilium": COCKROACHDB_ONLY | K3S_ONLY,
 }
 """Checked requirements that are tested only on facts; docs/internals/fault-injection.md gives the reasons."""

@@ -12,7 +12,7 @@ import pytest
 from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.probes.database.interface import SessionError
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from meshproof.probes.database.workload import TABLES, seed_statements
+from meshproof.probes.database.workload import TABLES
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 TIMEOUT = timedelta(seconds=20)
@@ -28,11 +28,10 @@ def connect(server, access, host=HOST, endpoint=None, timeout=20.0, **parameters
 @pytest.fixture
 def session(server, access):
     with closing(connect(server, access)) as session:
-        session.query("DROP TABLE IF EXISTS ledger, bank, register, counter", within=TIMEOUT)
+        session.query("DROP TABLE IF EXISTS ledger, register", within=TIMEOUT)
         for table in TABLES:
             session.query(table, within=TIMEOUT)
-        for statement in seed_statements(["bank", "ledger", "register-1"]):
-            session.query(statement.text, statement.values, within=TIMEOUT)
+        run(session, OperationType.WRITE, "balance", 100)
         yield session
 
 
@@ -47,13 +46,6 @@ def test_ledger_keeps_duplicates(session):
     assert run(session, OperationType.READ_LEDGER, "another").values == ()
 
 
-def test_transfer_is_atomic(session):
-    assert run(session, OperationType.TRANSFER, "bank", 0, 1, 60).result is OperationResult.OK
-    refused = run(session, OperationType.TRANSFER, "bank", 0, 1, 60)
-    assert (refused.result, refused.message, refused.broken) == (OperationResult.FAILED, "insufficient", False)
-    assert run(session, OperationType.READ_BANK, "bank").values == (40, 160, 100, 100, 100, 100, 100, 100)
-
-
 def test_register_compare_and_set(session):
     assert run(session, OperationType.READ, "register-1").values == ()
     assert run(session, OperationType.COMPARE_AND_SET, "register-1", 5, 6).message == "mismatch"
@@ -63,21 +55,17 @@ def test_register_compare_and_set(session):
     assert run(session, OperationType.READ, "register-1").values == (6,)
 
 
-def test_increment_returns_new_value(session):
-    assert [run(session, OperationType.INCREMENT, "counter-1").values for _ in range(3)] == [(1,), (2,), (3,)]
-    assert run(session, OperationType.READ_COUNTER, "counter-1").values == (3,)
-
-
 def test_serialization_failure_has_no_effect(server, access, session):
+    session.query("SET default_transaction_isolation = serializable", within=TIMEOUT)
     with closing(connect(server, access)) as other:
         other.query("BEGIN ISOLATION LEVEL SERIALIZABLE", within=TIMEOUT)
-        other.query("UPDATE bank SET balance = 0 WHERE account = 0", within=TIMEOUT)
+        other.query("UPDATE register SET value = 0", within=TIMEOUT)
         waiting = threading.Timer(0.5, other.query, ("COMMIT",), {"within": TIMEOUT})
         waiting.start()
-        response = run(session, OperationType.TRANSFER, "bank", 0, 1, 10)
+        response = run(session, OperationType.COMPARE_AND_SET, "balance", 100, 10)
         waiting.join()
     assert (response.result, response.code, response.broken) == (OperationResult.FAILED, "40001", False)
-    assert run(session, OperationType.READ_BANK, "bank").values[:2] == (0, 100)
+    assert run(session, OperationType.READ, "balance").values == (0,)
 
 
 @pytest.mark.parametrize(
@@ -152,11 +140,11 @@ def test_connect_times_out(server, access):
 @pytest.mark.parametrize(
     ("query", "code", "message"),
     [
-        ("SELECT * FROM bank WHERE name LIKE 'b%'", "", ""),
+        ("SELECT * FROM register WHERE name LIKE 'b%'", "", ""),
         ("SELECT 'infinity'::timestamp, '10000-01-01'::date", "", ""),  # psycopg cannot decode these
-        ("SELECT name::int FROM bank", "22P02", ""),
+        ("SELECT name::int FROM register", "22P02", ""),
         ("SELECT 1 / (3 - n) FROM generate_series(1, 5) n", "22012", ""),
-        ("WITH gone AS (DELETE FROM bank RETURNING 1) SELECT * FROM gone", "25006", ""),
+        ("WITH gone AS (DELETE FROM register RETURNING 1) SELECT * FROM gone", "25006", ""),
         ("SELECT 1; SELECT 2", "42601", ""),
         ("SELECT generate_series(1, 10000000000)", "", "result exceeds 64 KiB"),
         ("SELECT FROM generate_series(1, 10000)", "", "result exceeds 64 KiB"),

@@ -20,7 +20,7 @@ from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.storage.serialization import from_json, to_json
 from meshproof.suites.policy.test_allowed import (
-    test_database_pods_reach_each_other_on_the_sql_port,
+    test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
 )
 from meshproof.suites.policy.test_denied import (
@@ -89,7 +89,7 @@ def reachability(mesh, pods=CLIENTS):
     ready = (deploy._start_listeners(mesh.cluster(pod.region), pod, ttl=timedelta(minutes=5)).pod for pod in pods)
     matrix = observe_reachability(mesh, ProbeSet("run", world.PROBES, "", tuple(ready)))
     matrix = from_json(ReachabilityMatrix, to_json(matrix))
-    judges = {each.value: partial(check_between_clusters, PLAN, protocol=each) for each in ProbeProtocol}
+    judges = {"connectivity": partial(check_between_clusters, PLAN, Inventory((), (), ()))}
     judges["snat"] = partial(check_source_preserved, Inventory((), (), ()))
     return {name: check_each_family(PLAN, matrix, judge) for name, judge in judges.items()}
 
@@ -150,7 +150,7 @@ def test_policy_is_enforced_over_ipv6(mesh, router):
     mesh.port_scan_width = "sample"
     facts = enforcement(mesh, router)
     denials = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
-    for judge in (test_database_pods_reach_each_other_on_the_sql_port, test_declared_clients_reach_sql, *denials):
+    for judge in (test_database_pods_reach_peers_and_dependencies, test_declared_clients_reach_sql, *denials):
         verdict = judge(PLAN, POLICIES, facts)
         assert verdict.outcome is Outcome.MET, verdict.observed
     assert {each.protocol for each in facts.sweeps if facts.participants[each.target].family == 6} == {"TCP", "UDP"}

@@ -3,7 +3,7 @@
 import json
 import secrets
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
 import pytest
@@ -90,24 +90,6 @@ def test_inventory_survives_failed_list(make_mesh, make_cluster):
     assert [pod.name for pod in facts.pods] == ["a"]
     assert [service.cluster_ip for service in facts.services] == [IPv4Address("172.20.0.10"), None]
     assert [(gap.region, gap.subject) for gap in facts.gaps] == [("us-east-2", "pods")]
-
-
-def test_detects_leftover_pods(make_mesh, make_cluster):
-    soon, past = ((datetime.now(UTC) + timedelta(hours=hours)).isoformat() for hours in (1, -1))
-    labels = {deploy.OWNED: "true", deploy.RUN: "another"}
-    pods = [
-        api_pod("crashed", labels=labels, annotations={deploy.EXPIRES: past}),
-        api_pod("alive", labels=labels, annotations={deploy.EXPIRES: soon}),
-        api_pod("ended", phase="Failed", labels=labels, annotations={deploy.EXPIRES: soon}),
-        api_pod("current-run", labels={**labels, deploy.RUN: "run"}, annotations={deploy.EXPIRES: past}),
-        api_pod("network-test-1"),
-        api_pod("workload"),
-        api_pod("network-tester"),
-        named("network-test-0", {"nodeName": "n1"}, namespace="a", ownerReferences=[{"kind": "StatefulSet"}]),
-    ]
-    cluster = make_cluster("us-east-1", {"/api/v1/nodes": [], "/api/v1/services": [], "/api/v1/pods": pods})
-    facts = observe_inventory(make_mesh(cluster), EMPTY)
-    assert [pod.name for pod in facts.leftover_pods] == ["crashed", "ended", "network-test-1"]
 
 
 @pytest.mark.parametrize(("port", "resolved"), [({"port": 2379}, 1), ({"port": 2379, "nodePort": 32379}, 0)])

@@ -191,7 +191,7 @@ def test_detects_node_outside_referenced_group(load_world, responses):
     resources = responses["us-east-1"]
     resources["SecurityGroups"].append(resources["SecurityGroups"][0] | {"GroupId": "sg-else", "GroupName": "else"})
     resources["Reservations"][0]["Instances"][1]["SecurityGroups"] = [{"GroupId": "sg-else", "GroupName": "else"}]
-    assert "NET-UNDR-018" in violated(load_world(responses))
+    assert "NET-UNDR-011" in violated(load_world(responses))
 
 
 def test_prefix_list_makes_group_checks_inconclusive(load_world, responses):

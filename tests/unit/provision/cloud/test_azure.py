@@ -243,7 +243,7 @@ def test_missing_peering_violates_only_peering_and_routes(load_world, resources)
 
 def test_detects_forwarded_traffic_disabled(load_world, resources):
     resources.vnet(EAST)["virtualNetworkPeerings"][0]["allowForwardedTraffic"] = False
-    assert violated(load_world()) == {"NET-UNDR-005"}
+    assert violated(load_world()) == {"NET-UNDR-003"}
 
 
 def test_detects_denied_tunnel_port(load_world, resources):
@@ -274,7 +274,7 @@ def test_resolves_application_security_group(load_world, resources):
     resources.rules(EAST).append(denied | {"sourceApplicationSecurityGroups": [web]})
     assert violated(load_world()) == set()
     resources.interfaces(EAST)[0]["ipConfigurations"][0]["applicationSecurityGroups"] = [web]
-    assert violated(load_world()) == {"NET-UNDR-018"}
+    assert violated(load_world()) == {"NET-UNDR-011"}
 
 
 def test_default_route_to_appliance_widens_virtual_network_tag(load_world, resources):

@@ -34,6 +34,8 @@ def test_scope_and_waivers_are_part_of_the_plan(tmp_path):
         ("[DB-SURV]", "[DB-SURVE]", "did you mean 'DB-SURV'"),
         ("[DB-SURV-008]", "[DB-SURV]", "is also in scope.include"),
         ("NET-ROUTE-004", "NET-ROUTE", "waivers[0].requirement is not a requirement"),
+        ("NET-ROUTE-004", "NET-ROUTE-009", "waivers[0].requirement was merged into NET-ROUTE-008"),
+        ("[DB-SURV-008]", "[DB-FORM-005]", "scope.exclude[0] was retired"),
         ("owner: Network Team, ", "", "waivers[0].owner is missing"),
         ("on order", '" "', "waivers[0].reason is empty"),
         ("2027-03-31", "2027-02-30", "waivers[0].expiry is not a date"),

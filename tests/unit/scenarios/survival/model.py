@@ -11,6 +11,7 @@ It replaces the adapter's sessions and status; the choice of hosts is the adapte
 
 from __future__ import annotations
 
+from collections import defaultdict
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import replace
@@ -34,8 +35,6 @@ from meshproof.model.facts import (
     SurvivalGoal,
 )
 from meshproof.model.facts.operation import (
-    BANK_ACCOUNTS,
-    BANK_BALANCE,
     READS,
     TABLE_OPERATIONS,
     OperationResult,
@@ -175,8 +174,8 @@ class Model(CockroachDB):
             raise SessionError(f"{host}: no connection within {within.total_seconds():.1f} s")
         return Session(self, region, node)
 
-    def prepare(self, keys):
-        self.tables = {key: [BANK_BALANCE] * BANK_ACCOUNTS if key.startswith("bank") else [] for key in keys}
+    def prepare(self):
+        self.tables = defaultdict(list)
         return "no survival goal is set" if "no goal" in self.defects else ""
 
     def clear(self):
@@ -291,21 +290,12 @@ class Session:
         output = ()
         if op_type is OperationType.APPEND:
             table.append(value[0])
-        elif op_type is OperationType.TRANSFER:
-            source, target, amount = value
-            if table[source] < amount:
-                return OperationResponse(OperationResult.FAILED, message="insufficient", node=self.node)
-            table[source] -= amount
-            table[target] += amount
         elif op_type is OperationType.WRITE:
             table[:] = value
         elif op_type is OperationType.COMPARE_AND_SET:
             if table != [value[0]]:
                 return OperationResponse(OperationResult.FAILED, message="mismatch", node=self.node)
             table[:] = [value[1]]
-        elif op_type is OperationType.INCREMENT:
-            table[:] = [(table or [0])[0] + 1]
-            output = tuple(table)
         else:
             output = tuple(table)
         return OperationResponse(OperationResult.OK, output, node=self.node)
@@ -399,7 +389,7 @@ def modelled(folder, *defects, plan=PLAN, voters=None, accepted=(), rate=SLOW_RA
 
 def run_series(context, *experiments):
     """Run experiments under one workload, and return their records."""
-    with OutageRunner(context, experiments) as runner:
+    with OutageRunner(context) as runner:
         return [runner.run_experiment(experiment) for experiment in experiments]
 
 

@@ -16,7 +16,7 @@ OK = OperationResponse(OperationResult.OK, (7,), node="cockroachdb-0.east")
 def test_invocation_without_completion_is_indeterminate(tmp_path):
     path = tmp_path / "history.jsonl"
     history = HistoryRecorder(path)
-    done = history.complete(history.invoke(1, "east", OperationType.READ_COUNTER, "counter-1", lambda _: ()), OK)
+    done = history.complete(history.invoke(1, "east", OperationType.READ, "register-1", lambda _: ()), OK)
     history.invoke(2, "west", OperationType.APPEND, "ledger", lambda number: (number,))
     first, second = read_history(path)  # not closed: its writer was killed
     assert first == done

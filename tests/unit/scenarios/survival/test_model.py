@@ -89,7 +89,7 @@ def test_is_deterministic(tmp_path):
     [
         ("split brain", test_isolated_region_accepts_no_writes, "acknowledged"),
         ("stall after 6 s", test_failover_after_pod_loss, "until the fault was healed"),
-        ("meshproof.counter fails", test_failover_after_pod_loss, "of counter in"),
+        ("meshproof.register fails", test_failover_after_pod_loss, "of register in"),
         ("lost write", check_durability, "lost"),
         ("stale read", check_durability, "register"),
     ],
@@ -115,8 +115,8 @@ def test_loss_of_a_region_without_leases(tmp_path, defect, text):
 
 
 def test_a_blocked_table_does_not_accuse_the_others(tmp_path):
-    verdict = test_failover_after_pod_loss(PLAN, record(tmp_path, [PODS_WEST], "meshproof.bank blocks"))
-    assert {finding.subject.split()[3] for finding in verdict.findings} == {"bank"}
+    verdict = test_failover_after_pod_loss(PLAN, record(tmp_path, [PODS_WEST], "meshproof.ledger blocks"))
+    assert {finding.subject.split()[3] for finding in verdict.findings} == {"ledger"}
 
 
 def test_holds_for_a_minute_unless_the_budget_is_exceeded(tmp_path):
@@ -164,7 +164,7 @@ def test_node_that_stays_ready(tmp_path):
         (ZONE_GOAL, PODS_EAST, "shop"),
         (ZONE_GOAL, ISOLATION, "shop"),
         ({"system": (4, 7, 8, 9, 1)}, PODS_WEST, "system"),
-        ({"meshproof.bank": (1, 2, 3, 4, 7)}, POWER, "meshproof"),
+        ({"meshproof.ledger": (1, 2, 3, 4, 7)}, POWER, "meshproof"),
         ({"shop.orders": (1, 4, 8)}, POD_EACH, "shop"),
         ({}, TWO, "system"),
     ],
@@ -195,7 +195,7 @@ def test_accepted_loss_is_a_remark(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("voters", "outcome"), [({"shop.orders": (1, 4, 8)}, VIOLATED), ({"meshproof.bank": (1, 4, 8)}, MET)]
+    ("voters", "outcome"), [({"shop.orders": (1, 4, 8)}, VIOLATED), ({"meshproof.ledger": (1, 4, 8)}, MET)]
 )
 def test_pod_loss_is_judged_by_the_workloads_own_ranges(tmp_path, voters, outcome):
     plan = replace(PLAN, budgets=replace(PLAN.budgets, rejoin=timedelta(minutes=1)))
@@ -299,7 +299,7 @@ def with_refusal(outage, at):
     ("experiment", "defect", "judge"),
     [
         (PODS_WEST, "stall after 6 s", test_failover_after_pod_loss),
-        (PODS_WEST, "meshproof.bank blocks", test_failover_after_pod_loss),
+        (PODS_WEST, "meshproof.ledger blocks", test_failover_after_pod_loss),
         (PODS_WEST, "shop.orders blocks", test_failover_after_pod_loss),
         (PODS_WEST, "replicas moved", test_failover_after_pod_loss),
         (ISOLATION, "stall after 6 s", test_failover_after_partition),
@@ -319,7 +319,7 @@ def test_one_refusal_hides_no_violation(tmp_path, experiment, defect, judge):
     ("experiment", "defect", "judge"),
     [
         (PODS_WEST, "throttled", test_clients_fail_over_to_remote_region),
-        (PODS_WEST, "meshproof.bank throttled", test_failover_after_pod_loss),
+        (PODS_WEST, "meshproof.ledger throttled", test_failover_after_pod_loss),
         (PODS_WEST, "throttled later", test_regions_rejoin_automatically),
         (TWO, "throttled later", partial(test_quorum_loss_stops_writes_without_data_loss, database=FACTS)),
         (POD_EACH, "throttled later", partial(test_recovery_from_pod_loss_in_every_region, database=FACTS)),

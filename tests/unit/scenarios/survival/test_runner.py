@@ -132,12 +132,6 @@ def test_final_reads_cover_all_keys_and_regions(run_cached):
     assert appended <= set(*ledgers)
 
 
-def test_reads_initial_balances_first(run_cached):
-    outage = run_cached(PODS)
-    opening = next(op for op in outage.operations if op.op_type is OperationType.READ_BANK)
-    assert opening.completed <= min(op.invoked for op in outage.operations if op.op_type is OperationType.TRANSFER)
-
-
 def test_history_file_matches_record(run_cached, folder):
     outage = run_cached(ISOLATION)
     assert read_history(folder / "isolation-primary.jsonl") == (*outage.operations, *outage.finals)

@@ -8,7 +8,7 @@ import pytest
 from meshproof.model.facts import PolicyObject
 from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
-from meshproof.suites.policy.test_allowed import test_database_pods_reach_each_other_on_the_sql_port
+from meshproof.suites.policy.test_allowed import test_database_pods_reach_peers_and_dependencies
 from meshproof.suites.policy.test_rules import test_every_selector_matches_something
 from tests.topologies import vary
 from tests.unit.analysis.policy.judges import policy_world as world
@@ -54,7 +54,5 @@ def test_unlisted_test_pods_are_inconclusive():
 
     dropped = world.change(world.enforcement(), "trials", crosses, outcome=world.ProbeOutcome.DROPPED, received=False)
 
-    assert (
-        test_database_pods_reach_each_other_on_the_sql_port(PLAN, facts(), world.enforcement()).outcome is Outcome.MET
-    )
-    assert test_database_pods_reach_each_other_on_the_sql_port(PLAN, facts(), dropped).outcome is Outcome.INCONCLUSIVE
+    assert test_database_pods_reach_peers_and_dependencies(PLAN, facts(), world.enforcement()).outcome is Outcome.MET
+    assert test_database_pods_reach_peers_and_dependencies(PLAN, facts(), dropped).outcome is Outcome.INCONCLUSIVE

@@ -9,7 +9,7 @@ from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.judges.closed_world import remainder_findings
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
 from meshproof.model.verdict import Outcome
-from meshproof.suites.policy.test_allowed import test_database_pods_reach_each_other_on_the_sql_port
+from meshproof.suites.policy.test_allowed import test_database_pods_reach_peers_and_dependencies
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
 from tests.unit.analysis.policy import test_remainder as remainder
 from tests.unit.analysis.policy.judges import policy_world as world
@@ -51,9 +51,7 @@ def test_remainder_knows_the_owner_of_an_address(cidr, peer):
     assert not gaps
 
 
-@pytest.mark.parametrize(
-    "judge", [test_database_pods_reach_each_other_on_the_sql_port, test_undeclared_ingress_is_denied]
-)
+@pytest.mark.parametrize("judge", [test_database_pods_reach_peers_and_dependencies, test_undeclared_ingress_is_denied])
 def test_ipv4_probes_do_not_verify_dual_stack(judge):
     verdict = judge(PLAN, POLICIES, world.enforcement())
     assert verdict.outcome is Outcome.INCONCLUSIVE

@@ -15,9 +15,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
 from meshproof.suites.policy.test_allowed import (
     test_database_pods_reach_dns,
-    test_database_pods_reach_each_other_on_the_console_port,
-    test_database_pods_reach_each_other_on_the_sql_port,
-    test_database_traffic_inside_a_region_is_allowed,
+    test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
 )
 from meshproof.suites.policy.test_denied import (
@@ -60,9 +58,7 @@ from tests.unit.analysis.policy.judges.policy_world import (
 )
 
 ALLOW_JUDGES = (
-    test_database_pods_reach_each_other_on_the_sql_port,
-    test_database_pods_reach_each_other_on_the_console_port,
-    test_database_traffic_inside_a_region_is_allowed,
+    test_database_pods_reach_peers_and_dependencies,
     test_database_pods_reach_dns,
     test_declared_clients_reach_sql,
     test_pods_without_a_role_connect,
@@ -89,10 +85,10 @@ UNDECLARED = {
     ),
 }
 DECLARED = {
-    "SQL": (test_database_pods_reach_each_other_on_the_sql_port, (role(EAST), role(WEST), SQL)),
-    "the console": (test_database_pods_reach_each_other_on_the_console_port, (role(EAST), role(WEST), CONSOLE)),
-    "inside a region": (test_database_traffic_inside_a_region_is_allowed, (role(EAST), role(EAST, index=1), SQL)),
-    "dependency": (test_database_traffic_inside_a_region_is_allowed, (role(EAST), role(EAST, DCS_ROLE), ETCD)),
+    "SQL": (test_database_pods_reach_peers_and_dependencies, (role(EAST), role(WEST), SQL)),
+    "the console": (test_database_pods_reach_peers_and_dependencies, (role(EAST), role(WEST), CONSOLE)),
+    "inside a region": (test_database_pods_reach_peers_and_dependencies, (role(EAST), role(EAST, index=1), SQL)),
+    "dependency": (test_database_pods_reach_peers_and_dependencies, (role(EAST), role(EAST, DCS_ROLE), ETCD)),
     "DNS over UDP": (test_database_pods_reach_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "UDP")),
     "DNS over TCP": (test_database_pods_reach_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "TCP")),
     "a client": (test_declared_clients_reach_sql, (role(EAST, CLIENT), role(EAST), SQL)),
@@ -244,7 +240,7 @@ def partitioned(source, target):
 def test_broken_path_is_not_violated(judge):
     verdict = run_judge(judge, partitioned(EAST, WEST))
     assert verdict.outcome in (Outcome.INCONCLUSIVE, Outcome.MET)
-    if judge in (test_database_pods_reach_each_other_on_the_sql_port, test_pods_without_a_role_connect):
+    if judge in (test_database_pods_reach_peers_and_dependencies, test_pods_without_a_role_connect):
         assert "no traffic passes" in verdict.observed
 
 
@@ -253,14 +249,14 @@ def test_deny_all_policy_is_violated():
     objects = tuple(policy_object(WEST, spec) if item.region == WEST else item for item in policies().objects)
     policy_facts = replace(policies(), objects=objects)
     assert (
-        test_database_pods_reach_each_other_on_the_sql_port(PLAN, policy_facts, partitioned(EAST, WEST)).outcome
+        test_database_pods_reach_peers_and_dependencies(PLAN, policy_facts, partitioned(EAST, WEST)).outcome
         is Outcome.VIOLATED
     )
 
 
 def test_unprobed_flow_is_inconclusive():
     facts = without(enforcement(), "trials", between(role(MIDDLE), role(WEST), SQL, "TCP"))
-    verdict = run_judge(test_database_pods_reach_each_other_on_the_sql_port, facts)
+    verdict = run_judge(test_database_pods_reach_peers_and_dependencies, facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert MIDDLE in verdict.observed
     assert WEST in verdict.observed
@@ -320,9 +316,7 @@ def test_no_declared_clients_is_not_applicable():
 def test_additional_declared_port_is_required():
     intent = replace(PLAN.policy, all_flows=(*PLAN.policy.allow, AllowedFlow("database", "database", (OTHER_PORT,))))
     assert (
-        run_judge(
-            test_database_pods_reach_each_other_on_the_sql_port, enforcement(), replace(PLAN, policy=intent)
-        ).outcome
+        run_judge(test_database_pods_reach_peers_and_dependencies, enforcement(), replace(PLAN, policy=intent)).outcome
         is Outcome.VIOLATED
     )
 
@@ -336,7 +330,7 @@ def test_finding_reports_unenforced_policy():
 
 def test_blocked_flow_names_allowing_rule():
     verdict = run_judge(
-        test_database_pods_reach_each_other_on_the_sql_port, with_dropped(enforcement(), role(EAST), role(WEST), SQL)
+        test_database_pods_reach_peers_and_dependencies, with_dropped(enforcement(), role(EAST), role(WEST), SQL)
     )
     assert f"rule gnp/crdb-geography-isolation/ingress/0 of {WEST}" in verdict.observed
     assert "yet it was blocked" in verdict.observed
@@ -439,7 +433,7 @@ def test_namespace_restricted_peers_are_inconclusive():
     spec["ingress"][0] |= {"source": source}
     policy_facts = replace(policies(), objects=(*policies().objects[:2], policy_object(WEST, spec)))
     dropped = with_dropped(enforcement(), role(EAST), role(WEST), SQL)
-    verdict = test_database_pods_reach_each_other_on_the_sql_port(PLAN, policy_facts, dropped)
+    verdict = test_database_pods_reach_peers_and_dependencies(PLAN, policy_facts, dropped)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "denies it for test pods" in verdict.observed
 
@@ -469,7 +463,7 @@ def test_unread_policies_are_inconclusive(judge):
 
 def test_unprobed_dependency_is_inconclusive():
     facts = without(enforcement(), "trials", lambda trial: trial.port == ETCD)
-    assert run_judge(test_database_traffic_inside_a_region_is_allowed, facts).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(test_database_pods_reach_peers_and_dependencies, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_dry_run_does_not_cover_namesake_in_another_api_group():

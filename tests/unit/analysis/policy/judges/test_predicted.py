@@ -16,7 +16,9 @@ from meshproof.suites.policy.test_coverage import test_every_cluster_has_its_pol
 from meshproof.suites.policy.test_labels import test_database_pods_have_region_label
 from meshproof.suites.policy.test_remote_endpoints import test_remote_endpoints_are_known
 from meshproof.suites.policy.test_rules import test_every_selector_matches_something, test_selectors_are_satisfiable
-from meshproof.suites.policy.test_scopes import test_selectors_name_their_cluster, test_selectors_name_their_namespace
+from meshproof.suites.policy.test_scopes import (
+    test_selectors_name_their_cluster_and_namespace,
+)
 from tests.topologies import azure_cilium
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,
@@ -318,43 +320,37 @@ def without_key(key):
 
 
 class TestScopes:
-    JUDGES = (
-        (test_selectors_name_their_cluster, "policy.cluster"),
-        (test_selectors_name_their_namespace, "pod.namespace"),
-    )
-
-    @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_explicit_scope_is_met(self, judge, key):
-        verdict = judge(AZURE.plan, cilium())
+    def test_explicit_scope_is_met(self):
+        verdict = test_selectors_name_their_cluster_and_namespace(AZURE.plan, cilium())
         assert verdict.outcome is Outcome.MET, verdict
         assert verdict.examined
 
     def test_clusterwide_policy_without_namespace_is_violated(self):
-        verdict = test_selectors_name_their_namespace(AZURE.plan, cilium(without_key("pod.namespace")))
+        verdict = test_selectors_name_their_cluster_and_namespace(AZURE.plan, cilium(without_key("pod.namespace")))
         assert verdict.outcome is Outcome.VIOLATED
         assert "ingress rule 1" in verdict.findings[0].subject
 
-    @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_no_policies_is_inconclusive(self, judge, key):
-        assert outcome(judge, replace(cilium(), objects=()), AZURE.plan) is Outcome.INCONCLUSIVE
-
-    @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_other_cni_is_not_applicable(self, judge, key):
-        assert outcome(judge, policies()) is Outcome.NOT_APPLICABLE
+    def test_no_policies_is_inconclusive(self):
+        assert (
+            outcome(test_selectors_name_their_cluster_and_namespace, replace(cilium(), objects=()), AZURE.plan)
+            is Outcome.INCONCLUSIVE
+        )
 
     def test_reports_effective_default_scope(self):
         facts = replace(
             cilium(without_key("policy.cluster")),
             settings=((AZURE.regions[0].name, "policy-default-local-cluster", "true"),),
         )
-        assert "the local cluster only" in test_selectors_name_their_cluster(AZURE.plan, facts).observed
+        assert "the local cluster only" in test_selectors_name_their_cluster_and_namespace(AZURE.plan, facts).observed
 
     def test_unknown_cluster(self):
         def misspell(region, document):
             rows = document["spec"]["ingress"][0]["fromEndpoints"][0]["matchExpressions"]
             next(row for row in rows if row["key"].endswith("policy.cluster"))["values"][0] += "x"
 
-        assert outcome(test_selectors_name_their_cluster, cilium(misspell), AZURE.plan) is Outcome.VIOLATED
+        assert (
+            outcome(test_selectors_name_their_cluster_and_namespace, cilium(misspell), AZURE.plan) is Outcome.VIOLATED
+        )
 
 
 def test_coverage_ignores_enforcement_mode():

@@ -12,8 +12,7 @@ from meshproof.model.plan import CLIENT
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import (
     test_database_pods_reach_dns,
-    test_database_pods_reach_each_other_on_the_console_port,
-    test_database_pods_reach_each_other_on_the_sql_port,
+    test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
 )
 from meshproof.suites.policy.test_denied import (
@@ -25,6 +24,7 @@ from meshproof.suites.policy.test_propagation import test_policy_applies_to_chan
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,
+    ETCD,
     MIDDLE,
     OTHER_PORT,
     PARTICIPANTS,
@@ -51,8 +51,7 @@ from tests.unit.analysis.policy.judges.policy_world import (
 
 UNUSED = tuple(Gap(region, "database test pods", "policy differs", (TEST_PODS_UNUSED,)) for region in REGIONS)
 FROM_REAL_PODS = (
-    test_database_pods_reach_each_other_on_the_sql_port,
-    test_database_pods_reach_each_other_on_the_console_port,
+    test_database_pods_reach_peers_and_dependencies,
     test_database_pods_reach_dns,
     check_undeclared_ports,
     test_undeclared_egress_is_denied,
@@ -69,6 +68,7 @@ def real_pods():
         trials += (passed(role(a, CLIENT), member(b), port), blocked(no_role(a), member(b), port))
     for region in REGIONS:
         trials += (passed(member(region), find(region, PeerKind.DNS), 53, protocol) for protocol in ("TCP", "UDP"))
+        trials.append(passed(member(region), find(region, PeerKind.MEMBER, "store"), ETCD))
         trials.append(blocked(member(region), no_role(region), OTHER_PORT))
         trials.append(blocked(member(region), find("", PeerKind.OUTSIDE), PLAN.egress.port))
     return Enforcement(PARTICIPANTS, tuple(trials), gaps=UNUSED)
@@ -106,16 +106,14 @@ def test_relabelling_is_not_tested_without_test_pods():
 
 def test_blocked_port_names_both_pods():
     facts = change(real_pods(), "trials", between(member(EAST), member(WEST), CONSOLE), outcome=ProbeOutcome.DROPPED)
-    (finding,) = test_database_pods_reach_each_other_on_the_console_port(PLAN, policies(), facts).findings
+    (finding,) = test_database_pods_reach_peers_and_dependencies(PLAN, policies(), facts).findings
     assert finding.subject == f"{EAST}/cockroachdb-0 -> {WEST}/cockroachdb-0"
 
 
 def test_pod_that_was_deleted_while_it_sent_is_not_a_violation():
     facts = change(real_pods(), "trials", between(member(EAST), member(WEST), CONSOLE), outcome=ProbeOutcome.DROPPED)
     facts = change(facts, "participants", lambda each: each == PARTICIPANTS[member(EAST)], healthy=False)
-    assert (
-        test_database_pods_reach_each_other_on_the_console_port(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
-    )
+    assert test_database_pods_reach_peers_and_dependencies(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_unenforced_egress_names_the_pod():
@@ -142,7 +140,7 @@ def test_silence_of_a_udp_port_is_not_counted_as_a_denial():
 def test_test_pod_does_not_replace_a_real_pod_that_could_not_send():
     failed = replace(passed(member(EAST), member(WEST), SQL), outcome=ProbeOutcome.INCONCLUSIVE, detail="setns")
     facts = replace(enforcement(), trials=(*enforcement().trials, failed))
-    assert test_database_pods_reach_each_other_on_the_sql_port(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
+    assert test_database_pods_reach_peers_and_dependencies(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_peers_limited_to_the_database_namespaces_exclude_test_pods():

@@ -9,8 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.analysis.formation import membership, placement
-from meshproof.analysis.formation.membership import check_read_after_write
+from meshproof.analysis.formation import placement
 from meshproof.analysis.survival.impact import missing_acceptance, predict_impact
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.facts.operation import OperationResult, OperationType
@@ -22,10 +21,9 @@ from meshproof.probes.database.cockroachdb import rebalancing
 from meshproof.probes.database.interface import DatabaseError, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.observers.formation import database as observer
-from meshproof.suites.formation import test_membership, test_placement
+from meshproof.suites.formation import test_membership, test_placement, test_scheduling
 from meshproof.suites.formation.test_client_access import (
     test_every_region_reads_and_writes,
-    test_health_endpoints_return_200,
     test_sql_endpoints_are_reachable,
 )
 from meshproof.suites.mtu.test_client_access import test_large_rows_cross_between_regions
@@ -39,17 +37,18 @@ newest_release = pytest.mark.parametrize("cluster", RELEASES[-1:], indirect=True
 """For behaviour that does not depend on the release."""
 
 JUDGES = {
-    "DB-FORM-001": membership.check_live_nodes,
+    "DB-FORM-001": test_membership.test_all_nodes_are_live,
     "DB-FORM-002": test_membership.test_all_nodes_belong_to_one_database,
     "DB-FORM-003": test_membership.test_localities_match_regions,
     "DB-FORM-008": test_membership.test_nodes_advertise_fqdn,
-    "DB-FORM-010": membership.check_links,
-    "DB-FORM-011": check_read_after_write,
-    "DB-FORM-012": test_every_region_reads_and_writes,
+    "DB-FORM-010": test_membership.test_every_node_is_connected_to_every_other,
+    "DB-FORM-011": test_every_region_reads_and_writes,
     "DB-FORM-013": lambda plan, facts: test_placement.test_no_range_is_under_replicated(facts),
     "DB-FORM-014": test_placement.test_replicas_are_spread_over_the_regions,
     "DB-FORM-018": test_sql_endpoints_are_reachable,
-    "DB-FORM-019": test_health_endpoints_return_200,
+    "DB-FORM-004": lambda plan, facts: test_scheduling.test_all_pods_are_ready_and_healthy(
+        plan, workloads(plan), facts
+    ),
     "DB-FORM-022": test_membership.test_clock_offsets_are_below_limit,
     "NET-MTU-010": test_large_rows_cross_between_regions,
     "DB-SURV-012": placement.check_zone_goals,
@@ -69,7 +68,7 @@ def test_healthy_cluster_keeps_no_temporary_database(cluster, database, plan):
 
 
 def test_primary_region_follows_leases(cluster, database):
-    database.prepare(())
+    database.prepare()
     cluster.ranges[-2].leaseholder = 4
     assert database.primary_region() == "us-east-2"
     cluster.leaseholders_available = False
@@ -143,11 +142,10 @@ FAULTS = {
     "DB-FORM-008": advertised_by_address,
     "DB-FORM-010": unreachable_peer,
     "DB-FORM-011": stale_reads,
-    "DB-FORM-012": rejected_logins,
     "DB-FORM-013": under_replicated,
     "DB-FORM-014": system_range_in_one_region,
     "DB-FORM-018": rejected_logins,
-    "DB-FORM-019": not_ready,
+    "DB-FORM-004": not_ready,
     "DB-FORM-022": clock_ahead,
 }
 
@@ -165,23 +163,14 @@ def test_detects_faults_in_every_release(cluster, database, plan):
     ("fault", "violated"),
     [
         (stale_reads, {"DB-FORM-011"}),
-        (refused_writes, {"DB-FORM-012"}),
-        (rejected_logins, {"DB-FORM-012", "DB-FORM-018"}),
+        (refused_writes, {"DB-FORM-011"}),
+        (rejected_logins, {"DB-FORM-011", "DB-FORM-018"}),
     ],
 )
 def test_detects_regional_client_faults(cluster, database, plan, fault, violated):
     fault(cluster)
     results = outcomes(plan, database.observe())
     assert {name for name, outcome in results.items() if outcome is Outcome.VIOLATED} == violated
-
-
-@newest_release
-def test_detects_uninitialised_pods(cluster, database, plan):
-    cluster.initialised = False
-    facts, objects = database.observe(), workloads(plan)
-    waiting = replace(objects, pods=tuple(replace(pod, ready=False) for pod in objects.pods))
-    assert test_membership.test_pods_wait_for_initialisation(facts, waiting).outcome is Outcome.MET
-    assert test_membership.test_pods_wait_for_initialisation(facts, objects).outcome is Outcome.VIOLATED
 
 
 class TestRebalancing:
@@ -212,14 +201,14 @@ class TestRebalancing:
         ledger.voters = (1, 4, 7)
         voter_sets = iter([(1, 4, 7), (1, 2, 4, 7), (1, 2, 3, 4, 7), (1, 2, 4, 5, 7)])
         cluster.after["SHOW RANGES"] = lambda: setattr(ledger, "voters", next(voter_sets))
-        assert database.prepare(()) == ""
+        assert database.prepare() == ""
         assert ledger.voters == (1, 2, 4, 5, 7)
         assert not [text for text in cluster.executed if text.startswith("SHOW CLUSTER RANGES")]
 
     def test_prepare_warns_of_under_replication(self, cluster, database, monkeypatch):
         monkeypatch.setattr(cockroachdb, "REPLICATION_TIMEOUT", timedelta(seconds=0.1))
         cluster.ranges[-2].voters = (1, 4, 7)
-        assert "still under-replicated" in database.prepare(())
+        assert "still under-replicated" in database.prepare()
 
     def test_stuck_learner_is_inconclusive(self, cluster, database, plan):
         cluster.ranges[-1].learners = (8,)
@@ -240,7 +229,7 @@ def test_disables_follower_reads(cluster, database, plan):
 def test_metrics_fall_back_to_sql(cluster, database, plan):
     cluster.console_down = True
     results = outcomes(plan, database.observe())
-    assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-019"}
+    assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-004"}
     assert database.unhealthy_reason() == ""
     cluster.nodes[0].underreplicated = 2
     assert database.unhealthy_reason() == "2 ranges are under-replicated or unavailable"
@@ -252,7 +241,7 @@ def test_reads_metrics_without_quorum(cluster, database, plan):
     cluster.nodes[0].unavailable = 40
     results = outcomes(plan, database.observe())
     assert {name for name, outcome in results.items() if outcome is Outcome.VIOLATED} == {
-        "DB-FORM-012",
+        "DB-FORM-011",
         "DB-FORM-013",
         "DB-FORM-018",
     }
@@ -271,7 +260,7 @@ def test_unlicensed_cluster_works_without_region_goal(cluster, database, plan):
     facts = database.observe()
     assert facts.accepts_region_goal is False
     assert set(outcomes(plan, facts).values()) == {Outcome.MET}
-    assert "license" in database.prepare(("ledger",))
+    assert "license" in database.prepare()
     assert cluster.databases[database.database] == (None, (), None)
 
 
@@ -282,15 +271,15 @@ def test_unrelated_error_leaves_region_goal_unknown(cluster, database, plan, err
     facts = database.observe()
     assert facts.accepts_region_goal is None
     results = {name: outcome for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.MET}
-    assert results == dict.fromkeys(("DB-FORM-011", "DB-FORM-012", "NET-MTU-010"), Outcome.INCONCLUSIVE)
+    assert results == dict.fromkeys(("DB-FORM-011", "NET-MTU-010"), Outcome.INCONCLUSIVE)
     with pytest.raises(DatabaseError, match=error[1]):
-        database.prepare(())
+        database.prepare()
 
 
 @newest_release
 def test_goals_exclude_workload_database(cluster, database, plan):
     del cluster.databases["shop"]
-    database.prepare(())
+    database.prepare()
     assert {goal.database for goal in database.observe().goals} == {"defaultdb", "system"}
 
 
@@ -344,7 +333,7 @@ def test_unreachable_cluster_is_a_gap(plan, certificates):
 
 @newest_release
 def test_client_fails_over_to_remote_pods(cluster, database, servers, certificates, plan, monkeypatch):
-    database.prepare(())
+    database.prepare()
     cluster.rejecting_regions.add("us-east-1")
     session = database.connect("us-east-1", within=TIMEOUT)
     assert session.node == "4"
@@ -373,7 +362,7 @@ def test_client_fails_over_to_remote_pods(cluster, database, servers, certificat
     ],
 )
 def test_classifies_write_errors(cluster, database, code, message, result):
-    database.prepare(("ledger",))
+    database.prepare()
     session = database.connect("us-east-1", within=TIMEOUT)
     cluster.errors["INSERT"] = (code, message)
     response = session.run(OperationType.APPEND, "ledger", (7,), within=TIMEOUT)
@@ -386,7 +375,7 @@ def test_drops_only_its_own_and_abandoned_databases(cluster, database):
     kept = {*cluster.databases, "meshproof", "meshproof_tmp_1", temporary.unique_name()}
     cluster.databases = dict.fromkeys((*kept, "meshproof_tmp_1500000000_0123456789abcdef"), (None, (), None))
     database.observe()
-    database.prepare(())
+    database.prepare()
     database.clear()
     assert set(cluster.databases) == kept
 
@@ -400,7 +389,7 @@ def test_randomly_named_pods_without_login(cluster, servers, certificates, plan,
     for outcome in (Outcome.MET, Outcome.VIOLATED):
         facts = observer.observe_without_login(SimpleNamespace(fleet=SimpleNamespace(plan=plan)), dialer)
         decided = {name: each for name, each in outcomes(plan, facts).items() if each is not Outcome.INCONCLUSIVE}
-        assert decided == {"DB-FORM-013": outcome, "DB-FORM-019": outcome}
+        assert decided == {"DB-FORM-013": outcome, "DB-FORM-004": outcome}
         not_ready(cluster)
         under_replicated(cluster)
 
@@ -433,7 +422,7 @@ class TestAnswersOfTheServer:
         cluster.login_error, cluster.errors = login, {"SET": first_statement} if first_statement else {}
         facts = database.observe()
         assert Outcome.VIOLATED not in outcomes(plan, facts).values()
-        for name in ("DB-FORM-012", "DB-FORM-018"):
+        for name in ("DB-FORM-011", "DB-FORM-018"):
             verdict = JUDGES[name](plan, facts)
             assert (verdict.outcome, advice in verdict.observed) == (Outcome.INCONCLUSIVE, True), verdict.observed
 
@@ -445,8 +434,8 @@ class TestAnswersOfTheServer:
         ("statement", "error", "inconclusive"),
         [
             ("INSERT INTO LARGE_ROWS", ("54000", "row larger than max row size"), {"NET-MTU-010"}),
-            ("INSERT", THROTTLED, {"DB-FORM-011", "DB-FORM-012", "NET-MTU-010"}),
-            ("ALTER DATABASE", THROTTLED, {"DB-FORM-011", "DB-FORM-012", "NET-MTU-010"}),
+            ("INSERT", THROTTLED, {"DB-FORM-011", "NET-MTU-010"}),
+            ("ALTER DATABASE", THROTTLED, {"DB-FORM-011", "NET-MTU-010"}),
         ],
     )
     def test_refused_statement_is_inconclusive(self, cluster, database, plan, statement, error, inconclusive):
@@ -458,7 +447,7 @@ class TestAnswersOfTheServer:
 
     def test_warns_before_a_licence_throttles(self, cluster, database, plan):
         cluster.notice = "No license is installed. Throttling will begin after 2027-01-02"
-        verdict = JUDGES["DB-FORM-012"](plan, database.observe())
+        verdict = JUDGES["DB-FORM-011"](plan, database.observe())
         assert (verdict.outcome, [cluster.notice in each for each in verdict.warnings]) == (Outcome.MET, [True])
 
     @pytest.mark.parametrize(
@@ -466,12 +455,12 @@ class TestAnswersOfTheServer:
     )
     def test_reads_the_expiry_of_the_licence(self, cluster, database, plan, days, text):
         cluster.licence_s = days * 86400
-        verdict = JUDGES["DB-FORM-012"](plan, database.observe())
+        verdict = JUDGES["DB-FORM-011"](plan, database.observe())
         assert (verdict.outcome, [text in each for each in verdict.warnings]) == (Outcome.MET, [True])
 
     def test_refused_split_is_a_remark(self, cluster, database):
         cluster.errors["ALTER TABLE"] = ("42501", "operation is disabled within a virtual cluster")
-        assert "may share a range" in database.prepare(())
+        assert "may share a range" in database.prepare()
 
 
 @newest_release

@@ -73,7 +73,7 @@ def test_healthy_cluster_meets_all_requirements(database, plan):
 
 
 def test_everything_that_an_outage_needs(database, plan):
-    assert database.prepare(("ledger", "bank")) == ""
+    assert database.prepare() == ""
     assert database.primary_region() in REGIONS
     with database._status() as (query, _):
         assert len(statements.read_database_placement(query, database.database)) >= len(TABLE_OPERATIONS)
@@ -89,18 +89,14 @@ def test_everything_that_an_outage_needs(database, plan):
         for op_type, key, value, result, output in (
             (OperationType.APPEND, "ledger", (7,), OK, ()),
             (OperationType.READ_LEDGER, "ledger", (), OK, (7,)),
-            (OperationType.TRANSFER, "bank", (0, 1, 30), OK, ()),
-            (OperationType.READ_BANK, "bank", (), OK, (70, 130)),
-            (OperationType.TRANSFER, "bank", (0, 1, 71), FAILED, ()),
             (OperationType.WRITE, "register-1", (1,), OK, ()),
             (OperationType.COMPARE_AND_SET, "register-1", (2, 3), FAILED, ()),
-            (OperationType.INCREMENT, "counter-1", (), OK, (1,)),
         ):
             response = session.run(op_type, key, value, within=TIMEOUT)
-            assert (response.result, response.values[:2]) == (result, output), op_type
+            assert (response.result, response.values) == (result, output), op_type
 
     reads = Canary(database.database, "SELECT entry FROM ledger WHERE name LIKE 'l%'", "reads")
-    writes = replace(reads, query="WITH w AS (INSERT INTO counter VALUES ('x', 1) RETURNING value) SELECT * FROM w")
+    writes = replace(reads, query="WITH w AS (INSERT INTO register VALUES ('x', 1) RETURNING value) SELECT * FROM w")
     for canary, result, code in ((reads, OK, ""), (writes, FAILED, "25006")):
         with closing(database.connect_canary(REGIONS[0], canary, within=TIMEOUT)) as session:
             response = session.run(OperationType.READ, "", (), within=TIMEOUT)

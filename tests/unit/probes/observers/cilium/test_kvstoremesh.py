@@ -142,7 +142,6 @@ def test_uses_kvstoremesh_endpoints(make_cached_mesh):
     (setting,) = facts.settings
     assert (setting.remote, setting.host, setting.port) == ("mesh-west", "mesh-west.mesh.cilium.io", 32380)
     assert (setting.addresses, setting.credentials) == (ADDRESSES, ("ca", "certificate", "key"))
-    assert len(setting.trusted) == 1
     assert [(item.node, item.remote, item.cached) for item in facts.remotes] == [
         ("e1", "mesh-west", True),
         (None, "mesh-west", False),

@@ -261,18 +261,12 @@ def test_reports_configured_and_running_identity(cilium_mesh, make_cluster):
         CONFIG: {"data": {"cluster-id": "1", "cluster-name": "mesh-east"}},
         "/api/v1/pods": [cilium_pod()],
         "/api/v1/services": [],
-        "/api/v1/namespaces/kube-system/configmaps/coredns": {
-            "metadata": {"name": "coredns"},
-            "data": {"Corefile": ".:53 {\n forward . 10.9.9.9\n}\n"},
-        },
     }
     cluster = make_cluster(
         EAST, collections, exec_outputs={"cilium-e1": framed(status=command_output(json.dumps(STATUS)))}
     )
     facts = observe("configuration", cilium_mesh(cluster), NO_PROBES)
     assert [(item.cluster_id, item.cluster_name) for item in facts.identities] == [(1, "mesh-east"), (2, "mesh-east")]
-    (forward,) = facts.dns_forwards
-    assert (forward.zone, forward.targets) == (".", ((IPv4Address("10.9.9.9"), 53),))
 
 
 def test_falls_back_to_next_agent(cilium_mesh, make_cluster):
@@ -347,7 +341,6 @@ def test_reads_endpoint_and_credentials():
     assert (fact.remote, fact.host, fact.port) == ("mesh-west", "mesh-west.mesh.cilium.io", 32380)
     assert fact.addresses == (IPv4Address("10.1.1.10"),)
     assert fact.credentials == ("ca", "key")
-    assert len(fact.trusted) == 1
 
 
 def test_verifies_kvstore_certificate():

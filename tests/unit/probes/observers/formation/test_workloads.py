@@ -4,25 +4,19 @@ import pytest
 
 from meshproof.kube.errors import ApiError
 from meshproof.model.facts import (
-    BindingSubject,
     DatabasePod,
     DisruptionBudget,
     NodeCapacity,
-    RoleBinding,
     StatefulSet,
-    VolumeClaim,
 )
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.quantity import pod_requests
 from meshproof.probes.observers.formation.capacity import read_node_capacities
 from meshproof.probes.observers.formation.workloads import (
     observe_database_workloads,
-    read_bindings,
     read_budgets,
-    read_claims,
     read_pods,
     read_stateful_sets,
-    read_storage_classes,
 )
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -180,27 +174,6 @@ def test_reads_capacity_of_eligible_nodes(cluster):
     assert capacities == (NodeCapacity(A, "n1", 4000, 16 * GIB, 1100, GIB), NodeCapacity(A, "n2", 4000, 16 * GIB))
 
 
-def test_reads_member_claims(cluster):
-    def claim(name, **status):
-        spec = {"resources": {"requests": {"storage": "50Gi"}}, "storageClassName": "gp3"}
-        return {"metadata": {"name": name, "namespace": A}, "spec": spec, "status": status}
-
-    bound = claim("datadir-cockroachdb-0", phase="Bound", capacity={"storage": "50Gi"})
-    facts = read_claims(
-        cluster(claims=[bound, claim("datadir-cockroachdb-1"), claim("datadir-database-store-0"), claim("other")]), PLAN
-    )
-    assert facts.claims == (
-        VolumeClaim(A, A, "datadir-cockroachdb-0", "Bound", 50 * GIB, 50 * GIB, "gp3"),
-        VolumeClaim(A, A, "datadir-cockroachdb-1", "Pending", 50 * GIB, None, "gp3"),
-    )
-
-
-def test_detects_default_storage_class(cluster):
-    marked = {"metadata": {"name": "gp3", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}}
-    facts = read_storage_classes(cluster(classes=[marked, {"metadata": {"name": "slow"}}]))
-    assert [(item.name, item.default) for item in facts.storage_classes] == [("gp3", True), ("slow", False)]
-
-
 @pytest.mark.parametrize(
     ("selector", "covers"),
     [
@@ -220,25 +193,6 @@ def test_budget_selector(cluster, selector, covers):
     pods = [pod("cockroachdb-0"), pod("cockroachdb-1", {"app": "cockroachdb", "tier": "x"}), pod("client")]
     facts = read_budgets(cluster(budgets=[budget], own_pods=pods), PLAN)
     assert facts.budgets == (DisruptionBudget(A, A, "b", "1", "", covers),)
-
-
-def test_filters_cluster_role_bindings_by_account_name(cluster):
-    def binding(name, *subjects, **metadata):
-        return {"metadata": {"name": name, **metadata}, "roleRef": {"name": "role"}, "subjects": list(subjects)}
-
-    account = {"kind": "ServiceAccount", "name": "cockroachdb", "namespace": "default"}
-    user = {"kind": "User", "name": "cockroachdb"}
-    facts = read_bindings(
-        cluster(
-            bindings=[binding("local", user, namespace=A)],
-            cluster_bindings=[binding("everywhere", account), binding("unrelated", user), binding("empty")],
-        ),
-        PLAN,
-    )
-    assert facts.bindings == (
-        RoleBinding(A, A, "local", "role", (BindingSubject("User", "", "cockroachdb"),)),
-        RoleBinding(A, "", "everywhere", "role", (BindingSubject("ServiceAccount", "default", "cockroachdb"),)),
-    )
 
 
 def test_forbidden_kind_is_a_separate_gap(make_cluster, make_mesh, monkeypatch):
