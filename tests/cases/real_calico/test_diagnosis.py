@@ -69,9 +69,9 @@ def test_route_fault_explains_only_matching_paths(route, pods, linked):
 @pytest.mark.parametrize(
     ("key", "value"),
     [
-        ("pod_cidr", network("10.244.0.0/16")),
+        ("pod_cidrs", (network("10.244.0.0/16"),)),
         ("service_cidr", network("10.96.0.0/12")),
-        ("node_cidr", network("10.0.9.0/24")),
+        ("node_cidrs", (network("10.0.9.0/24"),)),
         ("block_size", 24),
         ("as_number", 65000),
         ("cluster_id", "244.0.0.9"),
@@ -84,4 +84,4 @@ def test_remedy_names_environment_file_key_first(key, value):
         verdict.remedy for name, verdict in verdicts(world).items() if verdict.remedy and name != "NET-ROUTE-004"
     ]
     assert remedies
-    assert [remedy for remedy in remedies if key not in remedy.partition("environment file")[0]] == []
+    assert [remedy for remedy in remedies if key.removesuffix("s") not in remedy.partition("environment file")[0]] == []
