@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Hashable, Iterable
+from collections.abc import Collection, Container, Hashable, Iterable
 from functools import cache
 from typing import TypeAlias, TypeVar
 
 from meshproof.model.plan import Plan
-from meshproof.model.subjects import ClusterRef, NodeRef, PodRef, RegionRef, Subject
+from meshproof.model.subjects import ClusterRef, NodeRef, PathRef, PodRef, RegionRef, Subject
 from meshproof.model.verdict import Finding
 
 NodeKey: TypeAlias = tuple[str, str]
@@ -92,6 +92,12 @@ def missing_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[
         for region in plan.regions
         if region.name not in known
     ]
+
+
+def missing_pair_gaps(plan: Plan, seen: Container[tuple[str, str]], expected: str, observed: str) -> list[Finding]:
+    """Return a gap finding for each ordered pair of planned regions that is not in `seen`."""
+    pairs = ((RegionRef(a.name), RegionRef(b.name)) for a, b in plan.ordered_pairs())
+    return [Finding(PathRef(*pair), expected, observed) for pair in pairs if pair not in seen]
 
 
 @cache

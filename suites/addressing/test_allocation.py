@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 from itertools import combinations
 
-from meshproof import RegionRef, requirement
+from meshproof import Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -16,11 +16,9 @@ from meshproof.model.facts import (
     Inventory,
     MeshConfiguration,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import Encapsulation, Plan, RegionPlan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.plan import Encapsulation, RegionPlan
 
 DNS_SERVICE = ("kube-system", "kube-dns")
 """(namespace, name) of the cluster DNS Service."""
@@ -268,7 +266,7 @@ def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdic
         measured=format_groups((node.region, node.internal_ip) for node in nodes),
         violations=[
             Finding(
-                "node " + qualify_name((node.region, node.name)),
+                "node " + NodeRef(node.region, node.name),
                 f"an InternalIP in {format_list(cidrs[node.region])}",
                 str(node.internal_ip or "no InternalIP"),
                 _describe_containing_cidr(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
@@ -342,9 +340,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
                 Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(len(nodes), 'node')} registered")
             )
         violations += [
-            Finding("node " + qualify_name((node.region, node.name)), "Ready", "not Ready")
-            for node in nodes
-            if not node.ready
+            Finding("node " + NodeRef(node.region, node.name), "Ready", "not Ready") for node in nodes if not node.ready
         ]
     return conclude(
         expected="the planned nodes are registered and Ready: "
@@ -366,7 +362,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
 def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:
     return [
         Finding(
-            "node " + qualify_name((each.node.region, each.node.name)),
+            "node " + NodeRef(each.node.region, each.node.name),
             "to be verified",
             f"runs a database pod, but is excluded ({each.reason})",
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from ipaddress import IPv4Address
 
-from meshproof import PathRef, requirement
+from meshproof import Finding, NodeRef, PathRef, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.routing.bgp import (
     describe_state,
     down_cause,
@@ -20,12 +20,10 @@ from meshproof.model.facts import (
     Node,
     Routing,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
-from meshproof.model.formatting import NodeKey, pluralize, qualify_name
+from meshproof.model.facts.findings import describe_nodes, node_gap
+from meshproof.model.formatting import NodeKey, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 
 @requirement("MESH-CP-015", needs=["bgp"])
@@ -42,7 +40,7 @@ def test_all_sessions_are_established(
     for session in sessions:
         key, address = (session.region, session.node), session.peer_address
         peer = owners.get(address) if address else None
-        name = qualify_name((peer.region, peer.name)) if peer else str(address or session.name)
+        name = NodeRef(peer.region, peer.name) if peer else str(address or session.name)
         if key in nodes and address and not _may_be_declared(configuration, nodes[key], peer, address):
             undeclared[name if peer else f"{name} (not a mesh node)", describe_state(session)].append(key)
         elif not session.established:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from meshproof import ClusterRef, PathRef, RegionRef, requirement
+from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -21,7 +21,7 @@ from meshproof.model.facts import (
     Node,
 )
 from meshproof.model.facts.findings import describe_config, gap_findings
-from meshproof.model.formatting import format_list, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.formatting import format_list, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
@@ -237,7 +237,7 @@ def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Fed
         return not_applicable(expected, _NO_EMBEDDED_ETCD)
     violations = [
         Finding(
-            f"pod {pod.namespace}/{pod.name} on " + qualify_name((pod.region, pod.node)),
+            f"pod {pod.namespace}/{pod.name} on " + NodeRef(pod.region, pod.node),
             f"host ports other than {format_list(sorted(ETCD_PORTS))}",
             f"host port {format_list(conflicts)}",
             "ServiceLB binds the port of the kvstore's LoadBalancer Service on every node; use a NodePort",
@@ -253,7 +253,7 @@ def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Fed
         Finding(
             describe_config(plan, setting),
             "a port that Kubernetes' etcd does not use",
-            f"port {setting.port} of {qualify_name((owner.region, owner.name))} ({address})",
+            f"port {setting.port} of {NodeRef(owner.region, owner.name)} ({address})",
             "agents connect to Kubernetes' etcd instead of the kvstore",
         )
         for setting in federation.settings
@@ -294,7 +294,7 @@ def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict
         voters = [node for node in servers if dict(node.conditions).get(ETCD_VOTER) == "True"]
         violations += [
             Finding(
-                "server " + qualify_name((node.region, node.name)),
+                "server " + NodeRef(node.region, node.name),
                 "a voting member of its cluster's etcd",
                 _membership(node),
                 "the server did not join the etcd cluster, or is still a learner",
@@ -303,7 +303,7 @@ def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict
             if node not in voters and (node.label(ETCD_ROLE) is None or node.conditions)
         ]
         gaps += [
-            Finding("server " + qualify_name((node.region, node.name)), f"condition {ETCD_VOTER}", "no node conditions")
+            Finding("server " + NodeRef(node.region, node.name), f"condition {ETCD_VOTER}", "no node conditions")
             for node in servers
             if node not in voters and node.label(ETCD_ROLE) is not None and not node.conditions
         ]

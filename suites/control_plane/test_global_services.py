@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import NodeRef, RegionRef, requirement
+from meshproof import Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.analysis.cni_state import NEEDS_CONTROLLER, ready_remotes, supports_global_services
 from meshproof.model.facts import (
     Federation,
     LoadBalancingTrial,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
-from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
+from meshproof.model.plan import mesh_name, regions_by_mesh_name
 
 UNKNOWN_CLUSTER = "an unknown cluster"
 """The owner of backends that belong to no cluster, such as deleted pods."""

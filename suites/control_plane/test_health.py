@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from meshproof import NodeRef, RegionRef, Subject, requirement
+from meshproof import Finding, NodeRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     Component,
@@ -15,12 +15,11 @@ from meshproof.model.facts import (
     Inventory,
     Pod,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import describe_nodes, node_gap
 from meshproof.model.formatting import format_list, missing_region_gaps, qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Cni, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.plan import Cni
 
 MAX_MINOR_SKEW = 1
 """The minor version skew allowed between clusters, as during an upgrade."""
@@ -164,7 +163,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
     ]
     violations += [
         Finding(
-            f"pod {pod.namespace}/{pod.name} on " + qualify_name((pod.region, pod.node or "no node")),
+            f"pod {pod.namespace}/{pod.name} on " + NodeRef(pod.region, pod.node or "no node"),
             "no other CNI plugin",
             f"a pod of {plugin}",
             "two CNI plugins allocate addresses and install routes on the same node",
@@ -177,7 +176,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
         flannel = [name for name, _ in node.annotations if name.startswith(FLANNEL_ANNOTATION)]
         arguments = dict(node.annotations).get(K3S_ARGUMENTS, "")
         missing_flags = [(problem, flag) for pattern, problem, flag in K3S_REQUIRED if not pattern.search(arguments)]
-        subject = "node " + qualify_name((node.region, node.name))
+        subject = "node " + NodeRef(node.region, node.name)
         if flannel:
             violations.append(
                 Finding(subject, "no Flannel annotation", f"annotation {flannel[0]}", "Flannel is running")

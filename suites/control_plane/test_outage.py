@@ -6,10 +6,9 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 
-from meshproof import requirement
+from meshproof import Plan, Verdict, requirement
 from meshproof.analysis.routing.convergence import check_convergence
-from meshproof.model.plan import Plan, mesh_name
-from meshproof.model.verdict import Verdict
+from meshproof.model.plan import mesh_name
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.control_plane_outage import ControlPlaneOutage, connected_to, in_ipcache
 from meshproof.scenarios.pod_churn import Condition, PodChurn

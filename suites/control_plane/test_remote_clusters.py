@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import ClusterRef, PathRef, RegionRef, requirement
+from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import CANNOT_RECONNECT, disconnection_cause
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -21,7 +21,6 @@ from meshproof.model.formatting import (
     group_by_location,
     missing_region_gaps,
     pluralize,
-    qualify_name,
 )
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
@@ -151,7 +150,7 @@ def test_mesh_endpoints_are_open(plan: Plan, inventory: Inventory, federation: F
     gaps += [
         Finding(
             PathRef(
-                qualify_name((probe.region, probe.node)),
+                NodeRef(probe.region, probe.node),
                 remote_ref(plan, probe.remote) + f" ({probe.address}:{probe.port})",
             ),
             "a conclusive connection attempt",

@@ -6,14 +6,13 @@ import time
 from collections.abc import Sequence
 from datetime import timedelta
 
-from meshproof import requirement
+from meshproof import Plan, Verdict, not_tested, requirement
 from meshproof.analysis.cni_state import NEEDS_CONTROLLER, ready_remotes, supports_global_services
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.model.facts import (
     Federation,
 )
-from meshproof.model.plan import Plan, RegionPlan, mesh_name
-from meshproof.model.verdict import Verdict, not_tested
+from meshproof.model.plan import RegionPlan, mesh_name
 from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.global_service import GlobalServiceScenario

@@ -5,19 +5,18 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import product
 
-from meshproof import PathRef, requirement
+from meshproof import Finding, PathRef, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.cni_state import agent_gaps, cilium_kubectl, describe_health_age
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     Federation,
     Inventory,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings
+from meshproof.model.facts.findings import describe_nodes
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
 from meshproof.model.formatting import NodeKey, group_by_location, qualify_name
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import Plan, mesh_name
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.plan import mesh_name
 
 
 @requirement("MESH-CP-015", needs=["tunnel-map"])

@@ -8,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 from posixpath import dirname
 
-from meshproof import ClusterRef, PodRef, requirement
+from meshproof import ClusterRef, Finding, Plan, PodRef, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.dns.coredns import (
     Forward,
     QueryHandling,
@@ -48,12 +48,9 @@ from meshproof.model.facts import (
     ProbeProtocol,
     SampleKind,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.measurements import format_counts, format_groups
-from meshproof.model.plan import Plan
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
 MIN_DNS_NODES = 2
 

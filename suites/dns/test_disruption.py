@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from meshproof import requirement
+from meshproof import Plan, Verdict, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.kube.cluster import Cluster
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Verdict
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.dns_outage import RESOLVER_TIMEOUT, DnsOutage
 from meshproof.scenarios.pod_churn import PodChurn

@@ -215,12 +215,7 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
             continue
         observed = _describe_attempts(response)
         if response.code in ("", "NXDOMAIN") and response.repetition and response.repetition.control_failure:
-            subject = (
-                "nonexistent names of "
-                + RegionRef(response.region)
-                + ", queried from "
-                + RegionRef(response.source.region)
-            )
+            subject = _names("nonexistent names", response.region, response.source.region)
             gaps.append(Finding(subject, expected, observed))
         else:
             deviations.append((response.source.region, response.region, expected, observed))
@@ -462,6 +457,10 @@ def _query(response: DnsResponse) -> Subject:
     return Subject(f"{response.name}, queried from {response.source.region}", *map(RegionRef, regions))
 
 
+def _names(what: str, owner: str, client: str) -> Subject:
+    return f"{what} of " + RegionRef(owner) + ", queried from " + RegionRef(client)
+
+
 def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:
     """Merge deviations by client region and zone, because the names of a zone usually fail together."""
     groups: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
@@ -469,7 +468,7 @@ def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Findin
         groups[client, owner].append((expected, observed))
     return [
         Finding(
-            f"{what} of " + RegionRef(owner) + ", queried from " + RegionRef(client),
+            _names(what, owner, client),
             format_list(dict.fromkeys(expected for expected, _ in items)),
             format_list(dict.fromkeys(observed for _, observed in items)),
         )

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from meshproof import ObjectRef, RegionRef, requirement
+from meshproof import Finding, ObjectRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
 from meshproof.analysis.formation.refusals import explain_refusal
 from meshproof.model.facts import (
     Database,
     Gateway,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.measurements import format_durations, format_groups
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 LICENCE_WARNING_DAYS = 30
 

@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from meshproof import requirement
+from meshproof import Finding, Plan, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.formation.members import (
     PlannedMember,
     database_of,
@@ -25,11 +25,9 @@ from meshproof.model.facts import (
     StatefulSet,
     Workloads,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import check_file_first, format_list, pluralize
-from meshproof.model.plan import CLUSTERSET_DOMAIN, Plan
+from meshproof.model.plan import CLUSTERSET_DOMAIN
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
 JOINS_PER_REGION = 2
 """The manual of `cockroach start` advises more than one node of each region, and against listing all nodes."""

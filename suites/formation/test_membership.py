@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from dataclasses import replace
 from itertools import permutations
 
-from meshproof import ObjectRef, PathRef, RegionRef, requirement
+from meshproof import Finding, ObjectRef, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,
@@ -26,12 +26,9 @@ from meshproof.model.facts import (
     DatabaseNode,
     NodeRole,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Plan
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 SHUTDOWN_OFFSET_FRACTION = 0.8
 """A CockroachDB node shuts down if its offset from half of its peers exceeds this fraction of --max-offset."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from meshproof import RegionRef, requirement
+from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.formation.members import (
     database_of,
     has_primary,
@@ -28,11 +28,8 @@ from meshproof.model.facts import (
     Placement,
     ZoneConfiguration,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.measurements import format_counts
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
 
 @requirement("DB-SURV-012")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from meshproof import ObjectRef, PodRef, requirement
+from meshproof import Finding, ObjectRef, Plan, PodRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import current_nodes, describe_database_node, pod_templates
 from meshproof.analysis.parsers.images import image_digest, image_tag
 from meshproof.model.facts import (
@@ -13,10 +13,7 @@ from meshproof.model.facts import (
     DatabaseNode,
     Workloads,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from meshproof import Finding, PodRef
 from meshproof.model.facts import Mtu
 from meshproof.model.facts.mtu import DatabasePodMtu
-from meshproof.model.formatting import format_list, qualify_name
-from meshproof.model.subjects import PodRef
-from meshproof.model.verdict import Finding
+from meshproof.model.formatting import format_list
 
 
 def database_pod_findings(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:
@@ -26,7 +25,7 @@ def database_pod_findings(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]
             cause = "the pod predates a change of the CNI's MTU, or its interface was changed: recreate the pod"
             yield Finding(_name(pod), f"an MTU of {expected}, as in new pods on node {pod.node}", observed, cause)
     for pod in () if deviating or failing_paths else mtu.database_pods:
-        if peers := [qualify_name((each.pair.target[0], each.pod)) for each in pod.exchanges if each.size_dependent]:
+        if peers := [PodRef(each.pair.target[0], each.pod) for each in pod.exchanges if each.size_dependent]:
             observed = f"full-size segments to or from {format_list(peers)} are lost; small ones arrive"
             cause = "a filter on the packet length, or a path MTU black hole between these pods"
             yield Finding(_name(pod), "a complete exchange", observed, cause)

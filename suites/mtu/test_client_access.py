@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from meshproof import RegionRef, requirement
+from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.refusals import explain_refusal
 from meshproof.model.facts import (
     Database,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_megabytes
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 
 @requirement("NET-MTU-010", needs=["database"])

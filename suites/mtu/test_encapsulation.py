@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import permutations
 
-from meshproof import ObjectRef, PathRef, RegionRef, requirement
+from meshproof import NodeRef, ObjectRef, PathRef, requirement
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
 from meshproof.model.cidr import covers
@@ -27,7 +27,7 @@ from meshproof.model.facts import (
     Underlay,
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings
-from meshproof.model.formatting import NodeKey, format_list, qualify_name
+from meshproof.model.formatting import NodeKey, format_list, missing_pair_gaps, qualify_name
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
@@ -167,7 +167,7 @@ def check_external_tunnel_packets(
     probed: defaultdict[NodeKey, set[str]] = defaultdict(set)
     public = set(confirmed_public_addresses(underlay))
     for packet in external:
-        node = qualify_name((packet.region, packet.node))
+        node = NodeRef(packet.region, packet.node)
         probed[packet.region, packet.node].add(str(packet.address))
         if packet.arrived:
             public.add(str(packet.address))
@@ -196,9 +196,7 @@ def check_external_tunnel_packets(
         measured=format_values((packet.address for packet in external), "not delivered via"),
         violations=[
             Finding(
-                PathRef(
-                    sender, format_list(sorted({qualify_name((packet.region, packet.node)) for packet in delivered}))
-                ),
+                PathRef(sender, format_list(sorted({NodeRef(packet.region, packet.node) for packet in delivered}))),
                 "external tunnel packets to be dropped",
                 f"delivered to pods via {format_list(sorted({str(packet.address) for packet in delivered}))}",
                 "neither the security groups nor the nodes restrict the source of tunnel packets",
@@ -214,7 +212,7 @@ def pcap_files(captures: Iterable[Capture]) -> dict[str, bytes]:
     files: dict[str, bytes] = {}
     for capture in captures:
         if capture.pcap:
-            name = f"{qualify_name((capture.region, capture.host)).replace('/', '-')}.pcap"
+            name = f"{NodeRef(capture.region, capture.host).replace('/', '-')}.pcap"
             content = b64decode(capture.pcap)
             files[name] = files[name] + content[PCAP_HEADER_BYTES:] if name in files else content
     return files
@@ -254,7 +252,7 @@ def _failed_controls(facts: EncapsulationFacts) -> Iterator[Finding]:
         if capture.answered and not capture.control_seen:
             flow = f"{capture.source.address} -> {capture.target.address}"
             yield Finding(
-                qualify_name((capture.region, capture.host)) + f", {capture.interface or 'no interface'}",
+                NodeRef(capture.region, capture.host) + f", {capture.interface or 'no interface'}",
                 f"packets of the successful probe {flow}",
                 "the probe was not captured",
             )
@@ -268,11 +266,7 @@ def _uncaptured_directions(plan: Plan, facts: EncapsulationFacts) -> Iterator[Fi
         if packet.marked
         for source, target in [_direction(capture, packet)]
     }
-    for a, b in plan.ordered_pairs():
-        if (a.name, b.name) not in seen:
-            yield Finding(
-                PathRef(RegionRef(a.name), RegionRef(b.name)), "marked packets", "no marked packet was captured"
-            )
+    yield from missing_pair_gaps(plan, seen, "marked packets", "no marked packet was captured")
 
 
 def _by_target(packets: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, list[CraftedTunnelPacket]]:

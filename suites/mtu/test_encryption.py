@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from meshproof import requirement
+from meshproof import Finding, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     EncapsulationFacts,
     Inventory,
 )
 from meshproof.model.facts.encapsulation import EncryptionCapture
-from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import describe_nodes, node_gap
 from meshproof.model.formatting import group_by_location
-from meshproof.model.plan import Cni, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.plan import Cni
 
 
 @requirement("NET-MTU-012")

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from meshproof import ObjectRef, PathRef, RegionRef, requirement
+from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -21,7 +21,14 @@ from meshproof.model.facts import (
     ProbeEndpoint,
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings
-from meshproof.model.formatting import format_list, format_megabytes, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.formatting import (
+    format_list,
+    format_megabytes,
+    missing_pair_gaps,
+    missing_region_gaps,
+    pluralize,
+    qualify_name,
+)
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import Encapsulation, Plan
@@ -189,11 +196,7 @@ def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
                 for transfer in attempted
                 if transfer.seconds <= 0
             ),
-            *(
-                Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a transfer", "not attempted")
-                for a, b in plan.ordered_pairs()
-                if (a.name, b.name) not in seen
-            ),
+            *missing_pair_gaps(plan, seen, "a transfer", "not attempted"),
         ],
     )
 
@@ -450,15 +453,11 @@ def _describe_paths(paths: Iterable[PathMtu]) -> str:
 
 def _unprobed_pairs(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
     attempted = {_pair(path) for path in paths}
-    return [
-        Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a PMTU probe", "not probed")
-        for a, b in plan.ordered_pairs()
-        if (a.name, b.name) not in attempted
-    ]
+    return missing_pair_gaps(plan, attempted, "a PMTU probe", "not probed")
 
 
 def _path_gap(path: PathMtu, expected: str) -> Finding:
-    ends = [qualify_name((end.region, end.node)) for end in (path.source, path.target)]
+    ends = [NodeRef(end.region, end.node) for end in (path.source, path.target)]
     kind = "node" if path.source.on_host else "pod on"
     return Finding(f"{kind} " + PathRef(*ends), expected, path.detail or "no reply at any packet size")
 

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 
-from meshproof import ObjectRef, requirement
+from meshproof import Finding, ObjectRef, Verdict, conclude, gap_findings, requirement
 from meshproof.model.facts import (
     Policies,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 
 @requirement("NET-POL-022", needs=["policy"])

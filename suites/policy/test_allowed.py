@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, requirement
 from meshproof.analysis.policy.judges.flows import (
     check_allowed,
     flows_by_intent,
@@ -18,8 +18,7 @@ from meshproof.model.facts import (
     PeerKind,
     Policies,
 )
-from meshproof.model.plan import CLIENT, DATABASE, Plan
-from meshproof.model.verdict import Verdict, not_applicable
+from meshproof.model.plan import CLIENT, DATABASE
 
 
 @requirement("NET-POL-005", needs=["policy"])

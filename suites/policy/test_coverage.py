@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from meshproof import ClusterRef, requirement
+from meshproof import ClusterRef, Finding, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.judges.intent import planned_pod
 from meshproof.analysis.policy.model import (
@@ -28,11 +28,8 @@ from meshproof.analysis.policy.unmodelled import subject_may_select, unmodelled_
 from meshproof.model.facts import (
     Policies,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
 """Kinds that preview a policy without enforcing it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import replace
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.judges.access_table import render_access_table
 from meshproof.analysis.policy.judges.closed_world import remainder_findings
@@ -36,11 +36,9 @@ from meshproof.model.facts import (
     ProbeMode,
     ProbeOutcome,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.plan import DATABASE, Plan
-from meshproof.model.verdict import Finding, Verdict
+from meshproof.model.plan import DATABASE
 from meshproof.storage.evidence import Evidence
 
 _MAX_LISTED_PORTS = 8

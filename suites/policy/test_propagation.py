@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, not_tested, requirement
 from meshproof.analysis.policy.judges.flows import (
     check_allowed,
     flow_subject,
@@ -30,8 +30,6 @@ from meshproof.model.facts import (
 )
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
 
 @requirement("NET-POL-001", needs=["policy"])

@@ -6,18 +6,15 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from meshproof import RegionRef, requirement
+from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.judges.intent import database_pods
 from meshproof.model.facts import (
     Policies,
     RemoteEndpoints,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 FEDERATION, NETWORK_SET, IDENTITY = "federation", "network-set", "identity"
 _CAUSES = {

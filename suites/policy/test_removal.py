@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import product
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.judges.flows import flow_subject, format_flows, group_by_peers
 from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.analysis.policy.judges.predicted import PolicyPredictor
@@ -13,9 +13,6 @@ from meshproof.model.facts import (
     Policies,
     PolicyRemoval,
 )
-from meshproof.model.facts.findings import gap_findings
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 from meshproof.storage.evidence import Evidence
 
 _STALE = "the CNI agent keeps the rules of the deleted policy"

@@ -9,7 +9,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 from itertools import product
 
-from meshproof import ObjectRef, requirement
+from meshproof import Finding, ObjectRef, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.decide import dead_rules
 from meshproof.analysis.policy.judges.intent import database_pods, intent_of
 from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, World
@@ -17,11 +17,9 @@ from meshproof.analysis.policy.read import world_of
 from meshproof.model.facts import (
     Policies,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import DATABASE, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.plan import DATABASE
 
 _UNSATISFIABLE = frozenset({"unsatisfiable-selector", "unsatisfiable-by-implicit-labels"})
 """Dead rule reasons: no label set can match."""

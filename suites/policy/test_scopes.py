@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from meshproof import ObjectRef, requirement
+from meshproof import Finding, ObjectRef, Plan, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from meshproof.analysis.policy.judges.intent import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.model import Endpoint, World
@@ -21,12 +21,10 @@ from meshproof.model.facts import (
     Policies,
     PolicyObject,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Plan, regions_by_mesh_name
+from meshproof.model.plan import regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
 
 LOCAL_BY_DEFAULT = "policy-default-local-cluster"
 _KINDS = ("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy")

@@ -79,7 +79,7 @@ def _shortfall(exchange: PayloadExchange) -> str:
 def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     def pods(pairs: Sequence[object]) -> str:
         chosen = set(pairs)
-        return format_list(sorted({qualify_name((e.pair.target[0], e.pod)) for e in exchanges if e.pair in chosen}))
+        return format_list(sorted({PodRef(e.pair.target[0], e.pod) for e in exchanges if e.pair in chosen}))
 
     for direction, unacked in (("to", True), ("from", False)):
         stalls = count_cells(

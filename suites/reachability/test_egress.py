@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     EgressProbe,
@@ -10,10 +10,8 @@ from meshproof.model.facts import (
     Paths,
     ProbeOutcome,
 )
-from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
+from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
 
 @requirement("NET-POD-009")

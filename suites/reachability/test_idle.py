@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from meshproof import requirement
+from meshproof import Finding, NodeRef, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.reachability.localization import localize_connections
 from meshproof.analysis.reachability.node_pairs import path_layer, unanswered
 from meshproof.model.facts import (
     Conntrack,
     IdleConnections,
 )
-from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import pluralize, qualify_name
+from meshproof.model.formatting import pluralize
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 MAX_TABLE_USE = 0.8
 SOAK_TOLERANCE_S = 1.0
@@ -63,7 +60,7 @@ def test_conntrack_outlasts_keepalive(plan: Plan, conntrack: Conntrack) -> Verdi
     keepalive = plan.budgets.keepalive.total_seconds()
     violations = []
     for table in conntrack.tables:
-        node = qualify_name((table.region, table.node))
+        node = NodeRef(table.region, table.node)
         if table.timeout <= keepalive:
             violations.append(
                 Finding(

@@ -7,16 +7,14 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
-from meshproof import requirement
+from meshproof import Finding, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.reachability.localization import Cells, Place, count_cells, localize, localize_connections
 from meshproof.analysis.reachability.node_pairs import group_by_regions, in_underlay, path_layer, unanswered
 from meshproof.model.facts import HeartbeatSample, IdleConnections, LossSample, NodePair, PacketLoss
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
 from meshproof.model.formatting import pluralize, qualify_name
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Encapsulation
 from meshproof.model.statistics import upper_bound
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 CONFIDENCE = 0.99
 ECMP_PATHS = 16

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 
-from meshproof import ClusterRef, PathRef, RegionRef, requirement
+from meshproof import ClusterRef, Finding, PathRef, Plan, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.reachability.matrix import (
     DIRECT_PATH_TTL,
     MatrixView,
@@ -22,14 +22,14 @@ from meshproof.model.facts import (
     ProbeScope,
     ReachabilityMatrix,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import (
     group_by_location,
+    missing_pair_gaps,
     qualify_name,
 )
 from meshproof.model.measurements import format_durations
-from meshproof.model.plan import Encapsulation, Plan
-from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_applicable
+from meshproof.model.plan import Encapsulation
+from meshproof.model.verdict import Outcome
 
 
 @requirement("NET-POD-002")
@@ -94,13 +94,7 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
     for tally in tallies:
         probed = {(view.regions[source], view.regions[target]) for source, target in tally.probes.pairs}
         gaps += view.inconclusive_gaps(tally) + view.coverage_gaps(tally, plan)
-        gaps += (
-            Finding(
-                PathRef(RegionRef(a.name), RegionRef(b.name)), f"{tally.protocol.value.upper()} probes", "not probed"
-            )
-            for a, b in plan.ordered_pairs()
-            if (a.name, b.name) not in probed
-        )
+        gaps += missing_pair_gaps(plan, probed, f"{tally.protocol.value.upper()} probes", "not probed")
     return conclude(
         expected="pods on any two nodes of different clusters reach each other over ICMP, TCP and UDP",
         examined=sum(len(tally.probes) for tally in tallies),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import RegionRef, requirement
+from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.reachability.matrix import DIRECT_PATH_TTL
 from meshproof.model.facts import (
     ProbeProtocol,
@@ -12,11 +12,9 @@ from meshproof.model.facts import (
     ReachabilityMatrix,
     Underlay,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Cni, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.plan import Cni
 
 
 @requirement("NET-POD-007", needs=["native-routing", "node-probes"])

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 from statistics import median
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.reachability.localization import localize
 from meshproof.analysis.reachability.node_pairs import (
     group_by_regions,
@@ -27,12 +27,9 @@ from meshproof.model.facts import (
     RegionPairPerformance,
     RttSample,
 )
-from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import pluralize
+from meshproof.model.formatting import missing_pair_gaps, pluralize
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Plan
 from meshproof.model.statistics import percentile
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 _RECEIVER_LIMITED = "the receiving probe pod did not read fast enough; its node may be short of CPU"
 
@@ -243,11 +240,7 @@ def _subject(pair: RegionPairPerformance) -> str:
 
 def _unmeasured(plan: Plan, pairs: Iterable[RegionPairPerformance]) -> list[Finding]:
     measured = {(pair.source_region, pair.target_region) for pair in pairs}
-    return [
-        Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a measurement", "not measured")
-        for a, b in plan.ordered_pairs()
-        if (a.name, b.name) not in measured
-    ]
+    return missing_pair_gaps(plan, measured, "a measurement", "not measured")
 
 
 def _ms(time: float | timedelta) -> str:

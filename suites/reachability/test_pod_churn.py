@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from meshproof import requirement
+from meshproof import Plan, Verdict, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.concurrency import map_concurrently
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Verdict
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.storage.evidence import Evidence

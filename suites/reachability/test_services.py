@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.model.cidr import find_overlaps
 from meshproof.model.facts import (
     Paths,
     ProbeOutcome,
 )
-from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
+from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
 from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_tested
+from meshproof.model.verdict import Outcome
 
 
 @requirement("NET-POD-008")

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof import ClusterRef, PathRef, RegionRef, requirement
+from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.bgp import (
     describe_state,
     down_cause,
@@ -104,7 +104,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
         for node in reflector_nodes:
             examined += 1
             cluster_id = ids.get((node.region, node.name))
-            subject = "reflector " + qualify_name((node.region, node.name))
+            subject = "reflector " + NodeRef(node.region, node.name)
             if cluster_id is None:
                 cause = "a node without a cluster id does not reflect routes"
                 violations.append(Finding(subject, "a route reflector cluster id", "no cluster id", cause))
@@ -289,7 +289,7 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
                 Finding(
                     subject,
                     f"the InternalIP of a remote {role}",
-                    f"peerIP {peering.peer_ip} is node {qualify_name((owner.region, owner.name))}, not a remote {role}",
+                    f"peerIP {peering.peer_ip} is node {NodeRef(owner.region, owner.name)}, not a remote {role}",
                 )
             )
         else:
@@ -372,7 +372,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
         Finding(
             PathRef(
                 describe_nodes([(node.region, node.name) for node in nodes], inventory),
-                qualify_name((fault.peer.region, fault.peer.name)) + f" ({fault.peer.internal_ip})",
+                NodeRef(fault.peer.region, fault.peer.name) + f" ({fault.peer.internal_ip})",
             ),
             fault.expected,
             fault.observed,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from meshproof import ClusterRef, RegionRef, requirement
+from meshproof import ClusterRef, NodeRef, RegionRef, requirement
 from meshproof.model.facts import (
     MeshConfiguration,
     MeshIdentity,
 )
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import format_list, missing_region_gaps, qualify_name
+from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
@@ -49,7 +49,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
         if cluster and override.as_number is not None and override.as_number != cluster.as_number:
             violations.append(
                 Finding(
-                    "node " + qualify_name((override.region, override.node)),
+                    "node " + NodeRef(override.region, override.node),
                     f"{AS} {cluster.as_number} of its cluster",
                     f"overridden with {AS} {override.as_number}",
                 )

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof import requirement
+from meshproof import Plan, Verdict, not_applicable, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import is_reflector, remote_blocks
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
@@ -17,8 +17,7 @@ from meshproof.model.facts import (
     Node,
 )
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Plan, RegionPlan
-from meshproof.model.verdict import Verdict, not_applicable
+from meshproof.model.plan import RegionPlan
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.control_plane_outage import in_ipcache
 from meshproof.scenarios.node_drain import NodeDrain

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from meshproof import ClusterRef, PathRef, RegionRef, requirement
+from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import CANNOT_RECONNECT, cilium_kubectl, disconnection_cause
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -24,7 +24,6 @@ from meshproof.model.formatting import (
     format_list,
     group_by_location,
     missing_region_gaps,
-    qualify_name,
 )
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
@@ -258,7 +257,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
                 cause = "the node was replaced after the configuration was written"
                 violations.append(Finding(subject, expected, f"{resolution}, which belongs to no node", cause))
             elif owner is not None and owner.region != remote.name:
-                owner_name = f"node {qualify_name((owner.region, owner.name))}"
+                owner_name = f"node {NodeRef(owner.region, owner.name)}"
                 violations.append(
                     Finding(subject, expected, f"{resolution}, {owner_name}", "agents connect to the wrong cluster")
                 )

@@ -299,7 +299,7 @@ def test_only_planned_prefixes_are_exchanged(
     """Verify that BGP carries only planned pod and service prefixes, each from its own AS (NET-ROUTE-016)."""
     prefixes = _PlannedPrefixes(plan, inventory, addressing)
     as_numbers = {region.name: region.as_number for region in plan.regions}
-    names = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.registered_nodes}
+    names = {node.internal_ip: NodeRef(node.region, node.name) for node in inventory.registered_nodes}
     redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[IPv4Network, str, str]]] = []
     sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
@@ -659,7 +659,7 @@ class _Fib:
     def describe_host(self, address: IPv4Address) -> str:
         """Format an underlay address with its node name."""
         node = self.hosts.get(address)
-        return f"{qualify_name((node.region, node.name))} ({address})" if node else f"{address} (not a node)"
+        return f"{NodeRef(node.region, node.name)} ({address})" if node else f"{address} (not a node)"
 
     def missing_route_cause(
         self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: _Problem

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 from itertools import product
 
-from meshproof import requirement
+from meshproof import Finding, NodeRef, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.cni_state import agent_gaps
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.cidr import covers
@@ -18,14 +18,13 @@ from meshproof.model.facts import (
     KnownNode,
     Node,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings, remote_ref
+from meshproof.model.facts.findings import describe_nodes, remote_ref
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
-from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
+from meshproof.model.formatting import NodeKey, format_list, group_by_location
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import Plan, RegionPlan, regions_by_mesh_name
+from meshproof.model.plan import RegionPlan, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 _MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
 _MISSED_DELETION = "the agent missed the deletion of the node"
@@ -56,7 +55,7 @@ def test_remote_nodes_are_synchronized(
         others = [node for node in nodes if node.region != key[0]]
         examined += len(agents) * len(others)
         for node in others:
-            target = qualify_name((node.region, node.name))
+            target = NodeRef(node.region, node.name)
             entry = entries.get((node.region, node.name))
             if entry is None:
                 deviations += product(agents, [(target, "listed", "not in the agent's list", _NOT_SYNCED)])
@@ -198,7 +197,7 @@ def _unconfirmed_shortfalls(plan: Plan, federation: Federation) -> Iterator[Find
     for item in federation.identities:
         if item.missing is None and item.identities < highest[item.cluster]:
             yield Finding(
-                "agent on " + qualify_name((item.region, item.node)) + ": " + remote_ref(plan, item.cluster),
+                "agent on " + NodeRef(item.region, item.node) + ": " + remote_ref(plan, item.cluster),
                 "as many identities as other agents list",
                 f"{item.identities} of {highest[item.cluster]}, in a single sample",
             )

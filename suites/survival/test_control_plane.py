@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import pairwise
 
-from meshproof import PathRef, PodRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, PodRef, RegionRef, Verdict, requirement
 from meshproof.analysis.survival.availability import (
     AccessType,
     Availability,
@@ -32,8 +32,6 @@ from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.facts.workloads import DatabasePod
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict
 
 Window = tuple[float, float]
 """(from, until) in seconds, monotonic."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshproof import RegionRef, requirement
+from meshproof import Finding, Plan, RegionRef, Verdict, not_tested, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.placement import check_zone_goals
 from meshproof.analysis.survival.availability import (
@@ -31,8 +31,7 @@ from meshproof.model.facts.operation import OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Outcome, Verdict, not_tested
+from meshproof.model.verdict import Outcome
 
 PROCESS_FAILURES = (OutageMode.PODS, OutageMode.POWER, OutageMode.HANG)
 PARTITIONS = (OutageMode.ISOLATION, OutageMode.ONE_WAY)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from meshproof import RegionRef, requirement
+from meshproof import Finding, Plan, RegionRef, Verdict, gap_findings, not_applicable, not_tested, requirement
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, has_primary
 from meshproof.analysis.formation.placement import loses_quorum
 from meshproof.analysis.survival.availability import (
@@ -22,13 +22,10 @@ from meshproof.analysis.survival.impact import SYSTEM, describe_impact, predict_
 from meshproof.analysis.survival.outages import complete_outages, conclude_outages, sample_size_gaps, select_outages
 from meshproof.analysis.survival.recovery import history_findings
 from meshproof.model.facts.database import Database
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, not_applicable, not_tested
 
 REGION_FAILURES = (OutageMode.POWER, OutageMode.PODS, OutageMode.ISOLATION, OutageMode.HANG)
 

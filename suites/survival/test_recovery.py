@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshproof import PodRef, RegionRef, requirement
+from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, gap_findings, requirement
 from meshproof.analysis.history.anomaly import AnomalyKind
 from meshproof.analysis.survival.availability import (
     AccessType,
@@ -25,13 +25,10 @@ from meshproof.analysis.survival.recovery import (
     history_findings,
 )
 from meshproof.model.facts.database import COCKROACHDB
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
-from meshproof.model.formatting import format_list, pluralize, qualify_name
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict
+from meshproof.model.formatting import format_list, pluralize
 
 DIVERGENCE = frozenset({AnomalyKind.DIVERGENT})
 
@@ -117,8 +114,7 @@ def test_graceful_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
         gaps=gaps,
         what="pod terminations",
         summary=format_list(
-            f"{qualify_name((end.region, end.pod))} exited 0 after "
-            f"{end.seconds or 0:.1f} s (grace period {end.grace:g} s)"
+            f"{PodRef(end.region, end.pod)} exited 0 after {end.seconds or 0:.1f} s (grace period {end.grace:g} s)"
             for _, end in ends
         ),
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from meshproof import PodRef, RegionRef, requirement
+from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_names import chains_to
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import (
@@ -19,10 +19,7 @@ from meshproof.model.facts import (
     PresentedChain,
     Tls,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
 
 
 @requirement("SEC-TLS-001")

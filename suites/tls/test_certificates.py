@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from meshproof import PodRef, RegionRef, requirement
+from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_names import chains_to, matches_hostname, planned_sans
 from meshproof.analysis.formation.members import database_of, planned_members
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
@@ -18,11 +18,9 @@ from meshproof.model.facts import (
     Tls,
     Workloads,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import DatabasePlan, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.plan import DatabasePlan
 from meshproof.suites.tls.secrets import NODE, ROOT, principals, secret_names
 
 CA_ENTRY = "ca.crt"

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
 
-from meshproof import PathRef, requirement
+from meshproof import Finding, PathRef, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
 from meshproof.model.facts import (
@@ -20,12 +20,11 @@ from meshproof.model.facts import (
     PacketOrigin,
     Underlay,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings
+from meshproof.model.facts.findings import describe_nodes
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Encapsulation
 from meshproof.model.sampling import coverage_note, group_pairs, required_pairs
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 
 
 @requirement("NET-UNDR-014", needs=["node-probes", "outside", "packet-capture"])

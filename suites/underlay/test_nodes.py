@@ -14,7 +14,7 @@ from operator import itemgetter
 from statistics import median
 from typing import TypeAlias
 
-from meshproof import ObjectRef, PathRef, RegionRef, requirement
+from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
 from meshproof.analysis.underlay.nodes import (
     PRIVATE_CIDRS,
@@ -385,7 +385,7 @@ def _unprobed_reason(underlay: Underlay) -> str:
 
 
 def _target_name(probe: ExternalPortProbe) -> str:
-    return qualify_name((probe.region, probe.node)) if probe.node else RegionRef(probe.region)
+    return NodeRef(probe.region, probe.node) if probe.node else RegionRef(probe.region)
 
 
 @requirement("NET-UNDR-017", may_need=["node-shell"])

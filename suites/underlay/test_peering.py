@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshproof import PathRef, RegionRef, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.analysis.underlay.nodes import (
     PeeringLoss,
     PeeringPhase,
@@ -10,10 +10,7 @@ from meshproof.analysis.underlay.nodes import (
 from meshproof.model.facts import (
     ProbeOutcome,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.measurements import format_counts
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 from meshproof.scenarios.peering_loss import PeeringOutage
 from meshproof.storage.evidence import Evidence
 

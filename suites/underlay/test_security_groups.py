@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from ipaddress import IPv4Network
 
-from meshproof import requirement
+from meshproof import Finding, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
 from meshproof.analysis.routing.expected import natively_routed_cidrs
 from meshproof.analysis.underlay.ports import PORTS, plan_port_probes, skip_port_checks
 from meshproof.analysis.underlay.security_groups.evaluation import (
@@ -37,11 +37,9 @@ from meshproof.model.facts import (
     PortRole,
     SecurityRule,
 )
-from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_groups, format_values
-from meshproof.model.plan import Encapsulation, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
+from meshproof.model.plan import Encapsulation
 
 ADMIN_PORTS = {"SSH": PORTS[PortRole.SSH], "the Kubernetes API": PORTS[PortRole.API_SERVER]}
 

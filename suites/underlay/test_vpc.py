@@ -161,15 +161,7 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
             route for table in local for _, route in _routes_to(plan, node_networks, table, other) if route
         )
         used.update(routes)
-        subject = (
-            "peering of "
-            + RegionRef(region.name)
-            + " with "
-            + RegionRef(other.name)
-            + " ("
-            + RegionRef(region.name)
-            + " end)"
-        )
+        subject = "peering of " + RegionRef(region.name) + " with " + RegionRef(other.name) + f" ({region.name} end)"
         expected_end = f"an active connection to {format_list(other.node_cidrs)}"
         findings.add(subject, expected_end, _connection_problems(plan, node_networks, region, other, list(routes)))
     known = {region.name for region in plan.regions}

@@ -26,8 +26,9 @@ from meshproof.model.facts.shared_rows import (
     distinct_rows,
     node_tables,
 )
-from meshproof.model.formatting import format_list, pluralize, qualify_name
+from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan, RegionPlan, mesh_name
+from meshproof.model.subjects import NodeRef
 
 MAX_LISTED_PAIRS = 3
 
@@ -157,7 +158,7 @@ def _results_by_direction(matrix: ReachabilityMatrix) -> dict[tuple[str, str], _
         direction = data[source.region, target.region]
         direction.passed += passed
         direction.by_protocol[protocol].append(passed)
-        nodes = qualify_name((source.region, source.node)), qualify_name((target.region, target.node))
+        nodes = NodeRef(source.region, source.node), NodeRef(target.region, target.node)
         direction.by_pair[nodes].append(passed)
     return dict(data)
 

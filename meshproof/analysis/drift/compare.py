@@ -13,8 +13,9 @@ from meshproof.analysis.drift.policies import policy_settings
 from meshproof.analysis.drift.settings import DOWN, Context, Key, Settings
 from meshproof.model import facts
 from meshproof.model.facts.shared_rows import changed_rows
-from meshproof.model.formatting import format_list, qualify_name
+from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import NodeRef
 from meshproof.model.verdict import Outcome
 
 ABSENT = "absent"
@@ -118,7 +119,7 @@ def _setting_changes(before: Snapshot, after: Snapshot) -> Iterator[Change]:
         if (key.region, key.node) not in replaced:
             worse = _is_regression(key.category, old, new)
             change = Change(key.category, key.subject, _format(old, new), _format(new, old), worse)
-            locations[change].append(qualify_name((key.region, key.node)) if key.node else key.region)
+            locations[change].append(NodeRef(key.region, key.node) if key.node else key.region)
     for change, where in locations.items():
         yield replace(change, subject=f"{format_list(sorted(where))}: {change.subject}".removeprefix(": "))
 

@@ -40,7 +40,7 @@ from meshproof.model.sampling import (
     group_pairs,
     required_pairs,
 )
-from meshproof.model.subjects import PathRef, PodRef, RegionRef
+from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 DIRECT_PATH_TTL = 62
@@ -54,15 +54,13 @@ Pair = tuple[int, int]
 def check_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
     """Verify that cross-cluster pod traffic is not subject to SNAT (NET-POD-004)."""
     view = MatrixView(matrix)
-    nodes: dict[IpAddress | None, str] = {
-        node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes
-    }
+    nodes: dict[IpAddress | None, str] = {node.internal_ip: NodeRef(node.region, node.name) for node in inventory.nodes}
     snat: dict[tuple[int, tuple[str, str]], None] = {}
     for source, region, address in matrix.observed_sources:
         sender = matrix.endpoints[source]
         if address != sender.ip:
             node_name = nodes.get(address)
-            is_own_node = node_name == qualify_name((sender.region, sender.node))
+            is_own_node = node_name == NodeRef(sender.region, sender.node)
             translated = "its node IP" if is_own_node else f"{address}" + (f" (node {node_name})" if node_name else "")
             snat[source, (region, translated)] = None
     return conclude(

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from meshproof.analysis.reachability.localization import Cells, Place, localize
 from meshproof.model.facts import NodePair
-from meshproof.model.formatting import NodeKey
+from meshproof.model.formatting import NodeKey, missing_pair_gaps
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import PathRef, RegionRef
@@ -59,11 +59,7 @@ def group_by_regions(values: Iterable[tuple[NodePair, Value]]) -> dict[str, list
 def unmeasured_regions(plan: Plan, pairs: Iterable[NodePair]) -> list[Finding]:
     """Return a gap for each ordered pair of regions without a node pair."""
     measured = {pair.regions for pair in pairs}
-    return [
-        Finding(PathRef(RegionRef(a.name), RegionRef(b.name)), "a measurement", "not measured")
-        for a, b in plan.ordered_pairs()
-        if (a.name, b.name) not in measured
-    ]
+    return missing_pair_gaps(plan, measured, "a measurement", "not measured")
 
 
 def unanswered(plan: Plan, answered: Mapping[NodePair, bool], observed: str) -> list[Finding]:

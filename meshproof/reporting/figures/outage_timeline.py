@@ -23,8 +23,8 @@ from meshproof.analysis.survival.downtime import DowntimeRow, downtime_rows
 from meshproof.analysis.survival.network import NetworkSignal, network_samples
 from meshproof.model.facts import Milestone, Outage
 from meshproof.model.facts.operation import Operation, OperationResult
-from meshproof.model.formatting import qualify_name
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import PodRef
 
 TEXT, MUTED, ALERT = "#1c2329", "#59636e", "#a63500"
 COLOURS = {"up": "#b5d5ec", "primary": "#3d8fc4", "degraded": "#e69f00", "down": "#8a2b00"}
@@ -176,5 +176,5 @@ def _state_lanes(outage: Outage) -> dict[str, Lanes]:
         groups[SIGNALS[sample.fact]][f"{sample.region} → {sample.remote}"].append((sample.at, sample.state.value))
     for pod in sorted(outage.readiness, key=lambda pod: pod.at):
         state = "down" if not pod.ready else "primary" if pod.role == "primary" else "up"
-        groups["Pods"][qualify_name((pod.region, pod.pod))].append((pod.at, state))
+        groups["Pods"][PodRef(pod.region, pod.pod)].append((pod.at, state))
     return groups
