@@ -13,7 +13,7 @@ class Progress(Protocol):
 
 
 class NoProgress:
-    """Discards progress, for non-terminal output and tests."""
+    """Discards progress, for callers that show none."""
 
     def stage(self, text: str) -> None:
         """Do nothing."""

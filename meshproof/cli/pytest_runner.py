@@ -22,6 +22,14 @@ REPORT_OPTIONS = (
         help="Check only this requirement (NET-ADDR-005) or area (NET-ADDR). Repeatable.",
     ),
     click.Option(
+        ["--rerun-failed"],
+        metavar="[RUN]",
+        is_flag=False,
+        flag_value="",
+        help="Check only what failed in the folder RUN, or in the environment's last run.",
+    ),
+    click.Option(["-v", "--verbose"], is_flag=True, help="Show pytest's output, with every check and failure."),
+    click.Option(
         ["--gate"], type=click.Choice(["must", "all"]), help="With all, SHOULD requirements decide the exit code too."
     ),
     click.Option(["--reports"], type=click.Path(file_okay=False), default="reports", help="Where to write reports."),
@@ -55,7 +63,7 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
         arguments: passed on unchanged.
     """
     command = [sys.executable, "-P", "-m", "pytest", str(_PACKAGE / "suites"), "-c", str(_PACKAGE / "pytest.ini")]
-    command += ["-p", "meshproof.fixtures.plugin", "-o", "pythonpath="]  # only a clone has conftest.py
+    command += ["-p", "meshproof.fixtures.plugin", "-o", "pythonpath=", "--brief"]  # only a clone has conftest.py
     command += [f"--suite={folder}" for folder in added_suites()]
     for name, given in options.items():
         flag = f"--{name.replace('_', '-')}"

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from meshproof.analysis.diagnosis.partition import Partitions
@@ -65,7 +66,9 @@ class LiveSource:
         self._disruption = disruption
         self._policy_sweep = policy_sweep
         self._outage_time = outage_time
-        self._undo: list[Callable[[], None]] = []
+        self._undo: list[Callable[[], object]] = []
+        self._journals: list[Journal] = []
+        self._up: Fleet | None = None
         self._heal: Callable[[], object] = tuple
         self._mesh: Mesh | None = None
 
@@ -89,8 +92,9 @@ class LiveSource:
             if self._keep:
                 config = self.provider.persist(config, progress=progress, needs=needs)
             fleet = self.provider.up(config, folder=folder, progress=progress, needs=needs)
-            self._undo.append(lambda: self.provider.down(fleet))
-            journal = journal_of(fleet)
+            self._up = fleet
+            self._undo.append(lambda: self._down(fleet))
+            self._journals.append(journal := journal_of(fleet))
             self._heal = journal.heal_abandoned
             journal.heal()  # an outage left by an earlier run would fail every check
             if self._disruption is not None:
@@ -110,12 +114,12 @@ class LiveSource:
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
         undo, self._undo = ([], []) if self._keep else (self._undo, [])
-        errors = []
+        errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
         for step in (self._heal, *reversed(undo)):
             try:
                 step()
-            except Exception as error:
+            except (Exception, KeyboardInterrupt) as error:
                 errors.append(error)
         if self._mesh is not None:
             run.retries.mkdir(exist_ok=True)
@@ -124,6 +128,21 @@ class LiveSource:
             self._mesh = None
         if errors:
             raise errors[0]
+
+    def _down(self, fleet: Fleet) -> None:
+        self.provider.down(fleet)
+        self._up = None
+
+    def left_behind(self) -> Iterator[str]:
+        """Describe the outages, probe pods and machines that remain after `close`."""
+        for journal in self._journals:
+            with suppress(OutageError):  # `close` has reported an unreadable journal
+                if (entry := journal.read()) and not entry.has_other_live_owner:
+                    regions = ", ".join(dict.fromkeys(remedy.region for remedy in entry.remedies))
+                    yield f"{entry.outage} (in {regions}); run `meshproof heal {entry.environment}`"
+        if (fleet := self._up) and fleet.state_dir:
+            command = f"lab down {Path(fleet.state_dir).name}" if fleet.provider == "lab" else "down FILE"
+            yield f"{fleet.plan.name}, with its state in {fleet.state_dir}; run `meshproof {command}`"
 
     def cancel(self) -> None:
         """Abort the observers. The teardown's deletions still work."""
@@ -188,6 +207,8 @@ class LiveSource:
             wait_for_nodes(mesh, environment_ready)
             progress.stage("probe pods")
             journal = journal_probes(fleet, deploy.run_label(run.id))
+            self._journals.append(journal)
+            self._undo.append(journal.heal)  # for the pods of an interrupted deployment, and those that `remove` missed
             deployed = deploy.create_probe_pods(mesh, fleet.probes_per_node, ttl)
 
             def remove() -> None:
@@ -221,7 +242,7 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
         DeleteProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters
     )
     with suppress(OutageError):
-        journal.write(fleet.plan.name, f"run {run}", remedies)
+        journal.write(fleet.plan.name, f"probe pods of run {run}", remedies)
     return journal
 
 

@@ -56,6 +56,10 @@ class Recording:
     def close(self, run: Run) -> None:
         """Do nothing: a recording holds no resources."""
 
+    def left_behind(self) -> tuple[str, ...]:
+        """Return nothing."""
+        return ()
+
     def cancel(self) -> None:
         """Do nothing: a recording runs no observer."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from meshproof.analysis.diagnosis.partition import Partitions
@@ -29,6 +29,9 @@ class Source(Protocol):
 
     def close(self, run: Run) -> None:
         """Undo `open`, even if it failed midway. Idempotent."""
+
+    def left_behind(self) -> Iterable[str]:
+        """Describe what remains after `close`, each with the command that removes it."""
 
     def cancel(self) -> None:
         """Make the observers that are running in this process fail soon. Their cleanup still works."""

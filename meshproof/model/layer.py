@@ -6,12 +6,7 @@ from enum import Enum
 
 
 class Layer(str, Enum):
-    """The layers that traffic between two pods depends on, lowest first. Nothing depends on `HYGIENE`.
-
-    `CONTROL` is what a session between clusters requires: identities, settings, certificates, components and
-    permissions. `RIB` is the state that clusters exchange, over BGP or through a kvstore. `FIB` is the forwarding state
-    of the nodes.
-    """
+    """The layers that traffic between two pods depends on, lowest first. Nothing depends on `HYGIENE`."""
 
     ADDRESSING = "addressing"
     UNDERLAY = "underlay"
@@ -27,3 +22,18 @@ class Layer(str, Enum):
     SQL = "sql"
     SERVICE = "service"
     HYGIENE = "hygiene"
+
+    @property
+    def label(self) -> str:
+        """The name for a report, explained unless it is self-explanatory."""
+        return self.value + (f" ({_SCOPES[self]})" if self in _SCOPES else "")
+
+
+_SCOPES = {
+    Layer.UNDERLAY: "the network between the nodes",
+    Layer.CONTROL: "the CNI's components, settings and credentials",
+    Layer.SESSION: "BGP sessions and datastore connections",
+    Layer.RIB: "routes and other state that the clusters exchange",
+    Layer.FIB: "the forwarding tables of the nodes",
+    Layer.HYGIENE: "no effect on other layers",
+}

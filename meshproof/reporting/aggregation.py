@@ -52,11 +52,6 @@ class RequirementResult:
         return check is not None and check.gap_reason is GapReason.UNOBSERVED
 
     @property
-    def rank(self) -> int:
-        """The number of possible causes, as a sort key that puts independent violations first."""
-        return len(self.follows_from)
-
-    @property
     def evidence(self) -> tuple[EvidenceRecord, ...]:
         """The distinct evidence files of its checks."""
         return tuple(dict.fromkeys(record for check in self.checks for record in check.evidence))

@@ -13,7 +13,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, TypeVar
 
-from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.kube.redaction import redact
 from meshproof.model.facts import (
     Components,
@@ -61,6 +60,7 @@ class Report:
         problem: an error of the run itself, such as a failed setup.
         replay: the origin of the facts; None for a live run.
         command: the command line.
+        left_behind: what the run did not remove, and how to remove it.
     """
 
     run: Run
@@ -71,17 +71,15 @@ class Report:
     problem: str | None = None
     replay: Provenance | None = None
     command: str = ""
+    left_behind: tuple[str, ...] = ()
 
     @property
     def headline(self) -> str:
         """The gate result and the coverage, in one line."""
         prefix = f"{self.replay.label}. " if self.replay else ""
-        return f"{prefix}{self.gate.result(self.exit_code)}: {self.gate.coverage}"
-
-    @cached_property
-    def contradictions(self) -> tuple[Contradiction, ...]:
-        """Disagreements between control plane and data path; computed only if a requirement is violated."""
-        return contradictions_of(self.run, self.fleet) if self.gate.results.with_outcome(Outcome.VIOLATED) else ()
+        # Without the plan, it is unknown which requirements apply.
+        coverage = "no requirement was checked" if self.problem and not self.fleet else self.gate.coverage
+        return f"{prefix}{self.gate.result(self.exit_code)}: {coverage}"
 
     def confirm(self, row: RequirementResult) -> str:
         """Return the command that confirms a violation; "" if there is none."""
@@ -132,12 +130,15 @@ def _data(report: Report) -> dict[str, Any]:
             "command": report.command,
             "user": f"{_user()}@{platform.node()}",
             "problem": report.problem,
+            "left_behind": report.left_behind,
         },
         "gate": {
             "result": gate.result(report.exit_code),
             "level": gate.level,
             "scope": gate.scope,
             "requested": gate.requested,
+            "filters": gate.filters,
+            "unneeded_exclusions": gate.unneeded_exclusions,
             "verified": gate.verified,
             "applicable": gate.applicable,
             "blocking": [row.requirement.id for row in gate.blocking],
@@ -148,7 +149,7 @@ def _data(report: Report) -> dict[str, Any]:
         "areas": _areas(gate.results.rows),
         "requirements": [_row(row, report, plan) for row in gate.results.rows],
         "root_cause": root_cause_data(gate.results),
-        "contradictions": report.contradictions,
+        "contradictions": contradictions_of(run, fleet) if fleet and gate.results.root_cause else (),
         "outages": outages_data(fleet.plan, run) if fleet else [],
         "survival": survival_data(fleet.plan, run) if fleet else [],
     }
@@ -211,6 +212,7 @@ def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord])
         remarks=row.remarks,
         objects=row.objects,
         follows_from=row.follows_from,
+        unobserved=row.unobserved,
         tests=tuple(CheckEntry.model_validate(check, from_attributes=True) for check in row.checks),
         evidence=(*row.evidence, *plan),
     )

@@ -20,16 +20,15 @@ from meshproof.model.facts import (
 from meshproof.model.fleet import Fleet
 from meshproof.model.subjects import Place
 from meshproof.reporting.aggregation import RunResults
-from meshproof.storage.facts import facts_file, read_facts
+from meshproof.reporting.loader import read_optional
+from meshproof.storage.facts import facts_file
 from meshproof.storage.run_folder import Run
 
 F = TypeVar("F")
 
 
-def contradictions_of(run: Run, fleet: Fleet | None) -> tuple[Contradiction, ...]:
+def contradictions_of(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
     """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
-    if fleet is None:
-        return ()
     return (*_path_contradictions(run, fleet), *_policy_contradictions(run, fleet))
 
 
@@ -71,10 +70,7 @@ def _gathered(run: Run, *families: str) -> bool:
 
 
 def _read(run: Run, family: str, default: F) -> F:
-    try:
-        return read_facts(facts_file(run.facts, family), type(default))
-    except (OSError, ValueError):
-        return default
+    return read_optional(facts_file(run.facts, family), type(default)) or default
 
 
 def root_cause_data(results: RunResults) -> dict[str, Any] | None:

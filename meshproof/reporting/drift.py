@@ -22,7 +22,9 @@ MAX_CANDIDATES = 50
 def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
     """Return the changes from one run to another."""
     old, new = _snapshot(before), _snapshot(after)
-    drift = compare(old, new)
+    # Not selecting a requirement is no change.
+    omitted = {x.id for x in after.compliance.requirements if x.verdict is Outcome.NOT_COVERED and not x.in_scope}
+    drift = compare(replace(old, verdicts={**old.verdicts, **dict.fromkeys(omitted, Outcome.NOT_COVERED)}), new)
     changes, notes = drift.changes, list(drift.not_compared)
     for family in sorted(FAMILIES.keys() - old.facts.keys() - new.facts.keys()):
         if any(facts_file(run.folder / "facts", family).exists() for run in (before, after)):
@@ -47,16 +49,13 @@ def with_drift(run: FinishedRun) -> FinishedRun:
     return run
 
 
-def format_drift(drift: Drift, limit: int | None = None) -> Iterator[str]:
-    """Yield lines for a terminal: the summary, then at most `limit` changes, with "!" before each regression."""
+def format_drift(drift: Drift) -> Iterator[str]:
+    """Yield lines for a terminal: the summary, then the changes, with "!" before each regression."""
     yield drift.summary
-    for change in drift.changes[:limit]:
+    for change in drift.changes:
         mark = "!" if change.regression else " "
         yield f"{mark} {change.category:<12}  {change.subject}: {change.before} -> {change.after}"
-    if limit is None:
-        yield from (f"  not compared  {note}" for note in drift.not_compared)
-    elif hidden := len(drift.changes[limit:]):
-        yield f"  and {hidden} more"
+    yield from (f"  not compared  {note}" for note in drift.not_compared)
 
 
 def _earlier_runs(run: FinishedRun) -> list[Path]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import asdict, dataclass, replace
 from datetime import date
 
@@ -11,9 +10,11 @@ from meshproof.model.formatting import pluralize
 from meshproof.model.plan import GateScope, Waiver
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.reporting.model import format_counts
 
 EXIT_MET = 0
 EXIT_VIOLATED = 1
+EXIT_INTERRUPTED = 2
 EXIT_UNDECIDED = 11
 """A requirement in scope was not verified, or nothing was. pytest itself uses 0 to 5."""
 
@@ -33,7 +34,7 @@ class Gate:
         level: "must", or "all" to gate on SHOULD requirements too.
         today: the day (UTC) against which waivers expire.
         requested: the ids and areas given by ``--requirement``; they replace the scope.
-        narrowed: the command line selects only some of the checks.
+        filters: the arguments that limit the run to some of the checks or findings.
     """
 
     results: RunResults
@@ -42,7 +43,7 @@ class Gate:
     waivers: tuple[Waiver, ...]
     today: date
     requested: tuple[str, ...] = ()
-    narrowed: bool = False
+    filters: tuple[str, ...] = ()
 
     def in_scope(self, row: RequirementResult) -> bool:
         """Return whether the run has to verify this requirement."""
@@ -55,7 +56,7 @@ class Gate:
         for name in (requirement.id, requirement.area, ALL):
             if name in self.scope.include + self.scope.exclude:
                 return name in self.scope.include
-        return not self.narrowed if row.verdict is Outcome.NOT_COVERED else not row.opt_in
+        return not self.filters if row.verdict is Outcome.NOT_COVERED else not row.opt_in
 
     def blocks(self, row: RequirementResult) -> bool:
         """Return whether this requirement fails the gate. A violation does so outside the scope too."""
@@ -71,11 +72,6 @@ class Gate:
         return tuple(filter(self.blocks, self.results.rows))
 
     @property
-    def untested_in_scope(self) -> tuple[RequirementResult, ...]:
-        """The requirements that fail the gate although no test has failed."""
-        return tuple(row for row in self.blocking if row.verdict in _UNTESTED)
-
-    @property
     def unneeded_exclusions(self) -> tuple[str, ...]:
         """The entries of `scope.exclude` that keep only met requirements out of the scope, and so can only hide."""
 
@@ -84,7 +80,7 @@ class Gate:
             added = filter(replace(self, scope=scope).in_scope, self.results.rows)
             return {row.verdict for row in added if not self.in_scope(row)} == {Outcome.MET}
 
-        return () if self.narrowed else tuple(filter(is_unneeded, self.scope.exclude))
+        return () if self.filters else tuple(filter(is_unneeded, self.scope.exclude))
 
     @property
     def expired(self) -> tuple[Waiver, ...]:
@@ -100,10 +96,12 @@ class Gate:
 
     @property
     def waiver_data(self) -> list[dict[str, str]]:
-        """The waivers as in compliance.json, each with its status."""
+        """The waivers as in compliance.json, each with its status. Those of unselected requirements are omitted."""
+        unselected = {row.requirement.id for row in self.results.with_outcome(Outcome.NOT_COVERED) if not row.checks}
         return [
             asdict(waiver) | {"expiry": waiver.expiry.isoformat(), "status": self.status_of(waiver)}
             for waiver in self.waivers
+            if waiver.requirement not in unselected or waiver in self.expired
         ]
 
     @property
@@ -124,29 +122,25 @@ class Gate:
         return EXIT_UNDECIDED if self.blocking or not self.verified else EXIT_MET
 
     def result(self, exit_code: int) -> str:
-        """Return FAILED for a nonzero exit code, INCOMPLETE if a requirement is undecided, and otherwise PASSED.
+        """Return FAILED or INTERRUPTED for a nonzero exit code, INCOMPLETE for a partial result, or else PASSED.
 
         Outages beyond the default ones are optional. `coverage` counts the requirements that lack only those.
         """
         if exit_code != EXIT_MET:
-            return "FAILED"
+            return "INTERRUPTED" if exit_code == EXIT_INTERRUPTED else "FAILED"
         untested = (row.deciding_check for row in self.results.rows if row.verdict in _UNTESTED)
-        incomplete = not all(check and check.needs_all_outages for check in untested)
+        incomplete = self.filters or not all(check and check.needs_all_outages for check in untested)
         return "INCOMPLETE" if incomplete or self.results.with_outcome(Outcome.INCONCLUSIVE) else "PASSED"
 
     @property
     def coverage(self) -> str:
-        """One line: how many requirements were verified, and what would enable the rest."""
-        parts = [f"{self.verified} of {self.applicable} verified"]
-        for outcome in (Outcome.VIOLATED, Outcome.INCONCLUSIVE, Outcome.WAIVED):
-            if rows := self.results.with_outcome(outcome):
-                advisory = sum(not self._gates(row.requirement) for row in rows)
-                parts.append(f"{len(rows)} {outcome.value}" + (f" ({advisory} SHOULD)" if advisory else ""))
-        if self.untested_in_scope:
-            parts.append(f"{len(self.untested_in_scope)} in scope but not tested")
-        if self.expired:
-            parts.append(pluralize(len(self.expired), "expired waiver"))
-        # A reason is "STEP" or "STEP: detail".
-        steps = Counter(row.reason.partition(": ")[0] for row in self.results.rows if row.verdict in _UNTESTED)
-        rest = ", ".join(f"{number} ({step})" for step, number in steps.most_common())
-        return ", ".join(parts) + (f". Not tested: {rest}." if rest else ".")
+        """One line: the number of requirements per verdict, and the filters."""
+        rows = [row for row in self.results.rows if row.verdict is not Outcome.NOT_APPLICABLE]
+        if self.filters:
+            rows = [row for row in rows if row.verdict is not Outcome.NOT_COVERED or self.in_scope(row)]
+        parts = (
+            f"{self.verified} of {len(rows)} {'selected ' if self.filters else ''}requirements met",
+            format_counts(row.verdict for row in rows if row.verdict is not Outcome.MET),
+            pluralize(len(self.expired), "expired waiver") if self.expired else "",
+        )
+        return ", ".join(filter(None, parts)) + (f" ({' '.join(self.filters)})" if self.filters else "")

@@ -27,7 +27,9 @@ def header_fields(compliance: Compliance) -> dict[str, str]:
         "Retried API requests and execs": run.instrument_retries,
         "Gate": "MUST and SHOULD requirements" if compliance.gate.level == "all" else "MUST requirements",
         "Scope": _scope(compliance.gate),
+        "Filters": " ".join(compliance.gate.filters),
         "Exit code": str(run.exit),
+        "Left behind": "; ".join(run.left_behind),
     }
     return {label: str(value) for label, value in fields.items() if value}
 

@@ -38,6 +38,7 @@ def _render(template: str, run: FinishedRun) -> str:
     environment.filters |= {"cell": _cell, "links": _links, "literal": _literal}
     page = environment.get_template(template).render(
         **dict(run.compliance),
+        compliance=run.compliance,
         header=header_fields(run.compliance),
         causes_first=sorted(run.compliance.requirements, key=lambda row: len(row.follows_from)),
     )

@@ -52,15 +52,18 @@ class RunInfo(_Model):
     command: str = Field(description="The command line, with credentials redacted.")
     user: str = Field(description="USER@HOST of the runner.")
     problem: str | None = Field(description="An error of the run itself, such as a failed setup or an interruption.")
+    left_behind: tuple[str, ...] = Field(default=(), description="What the run did not remove, and how to remove it.")
 
 
 class GateInfo(_Model):
     """The gate's decision and coverage."""
 
-    result: Literal["PASSED", "INCOMPLETE", "FAILED"]
+    result: Literal["PASSED", "INCOMPLETE", "FAILED", "INTERRUPTED"]
     level: Literal["must", "all"]
     scope: GateScope
     requested: tuple[str, ...] = Field(description="The values of --requirement, which replace the scope.")
+    filters: tuple[str, ...] = Field(default=(), description="The arguments that limit the run; empty for a full run.")
+    unneeded_exclusions: tuple[str, ...] = Field(default=(), description="Entries of scope.exclude that are all met.")
     verified: int
     applicable: int
     blocking: tuple[str, ...] = Field(description="The requirements that fail the gate.")
@@ -136,6 +139,7 @@ class RequirementEntry(_Model):
     remarks: tuple[str, ...]
     objects: tuple[str, ...] = Field(description="The subjects of all findings, as a waiver must name them.")
     follows_from: tuple[str, ...] = Field(description="Violated requirements that can explain it, lowest layer first.")
+    unobserved: bool = Field(default=False, description="Inconclusive because an API request or exec failed.")
     tests: tuple[CheckEntry, ...]
     evidence: tuple[EvidenceRecord, ...]
 
@@ -227,6 +231,30 @@ class Compliance(_Model):
         """Return the entries of an area ("NET-ADDR"), in catalogue order."""
         return [row for row in self.requirements if row.area == area]
 
+    @property
+    def consequences(self) -> list[RequirementEntry]:
+        """The violated and the inconclusive requirements that follow from the root cause, in this order."""
+        if not (cause := self.root_cause):
+            return []
+        rows = [row for row in self.requirements if cause.requirement in row.follows_from or row.id in cause.explains]
+        return sorted((row for row in rows if row.id != cause.requirement), key=lambda row: -row.verdict.rank)
+
+    def unexplained(self, verdict: Outcome) -> list[RequirementEntry]:
+        """Return the entries with this verdict, other than the root cause and its consequences. Causes come first."""
+        explained = {self.root_cause and self.root_cause.requirement, *(row.id for row in self.consequences)}
+        rows = (row for row in self.requirements if row.verdict is verdict and row.id not in explained)
+        return sorted(rows, key=lambda row: (row.id not in self.gate.blocking, len(row.follows_from)))
+
+    @property
+    def untested(self) -> list[tuple[str, list[str]]]:
+        """Each reason for not testing, with the ids of its requirements. Those that fail the gate come first."""
+        groups: dict[tuple[bool, str], list[str]] = {}
+        for row in self.requirements:
+            if row.verdict is Outcome.NOT_TESTED or (row.verdict is Outcome.NOT_COVERED and row.in_scope):
+                groups.setdefault((row.id in self.gate.blocking, row.reason), []).append(row.id)
+        ranked = sorted(groups.items(), key=lambda group: (not group[0][0], -len(group[1])))
+        return [(f"fails the gate: {reason}" if blocks else reason, ids) for (blocks, reason), ids in ranked]
+
     @model_validator(mode="after")
     def _check_consistency(self) -> Self:
         if self.counts != count_verdicts(row.verdict for row in self.requirements):
@@ -236,7 +264,7 @@ class Compliance(_Model):
         if {area.id: area.counts for area in self.areas} != totals:
             raise ValueError("areas do not match the verdicts of the requirements")
         violated = any(row.verdict is Outcome.VIOLATED and row.level is Level.MUST for row in self.requirements)
-        failed = self.gate.result == "FAILED"
+        failed = self.gate.result in ("FAILED", "INTERRUPTED")
         if failed != bool(self.run.exit) or ((violated or self.gate.blocking) and not failed):
             raise ValueError("run.exit, gate.result and the verdicts contradict each other")
         return self
@@ -246,6 +274,12 @@ def count_verdicts(verdicts: Iterable[Outcome]) -> dict[str, int]:
     """Return the number of occurrences of each verdict, including zeros."""
     counted = Counter(verdicts)
     return {outcome.value: counted[outcome] for outcome in Outcome}
+
+
+def format_counts(verdicts: Iterable[Outcome]) -> str:
+    """Format verdicts, worst first: "2 violated, 1 not tested"."""
+    counted = Counter(verdicts)
+    return ", ".join(f"{counted[each]} {each.value.replace('-', ' ')}" for each in reversed(Outcome) if counted[each])
 
 
 def schema_text() -> str:

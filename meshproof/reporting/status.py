@@ -47,7 +47,7 @@ def run_properties(compliance: Compliance) -> dict[str, str]:
     """Return the result, the diagnosis, the waivers and the header as unescaped values by label."""
     properties = {"Result": compliance.summary}
     if cause := compliance.root_cause:
-        properties["Root cause"] = f"{cause.requirement} (layer: {cause.layer.value}): {cause.observed}"
+        properties["Root cause"] = f"{cause.observed} ({cause.requirement})"
     for number, each in enumerate(compliance.contradictions, start=1):
         properties[f"Contradiction {number}"] = f"{each.subject}: {each.control}, but {each.data}"
     for number, waiver in enumerate(compliance.waivers, start=1):

@@ -2,132 +2,136 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any, Protocol
+import textwrap
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
-from meshproof.analysis.diagnosis.contradictions import Contradiction
-from meshproof.analysis.drift.model import Drift
-from meshproof.model.formatting import escape_controls, format_list, format_megabytes, pluralize
+from meshproof.model.formatting import escape_controls, format_list, pluralize
 from meshproof.model.verdict import Finding, Outcome, Verdict
-from meshproof.reporting.aggregation import RequirementResult
-from meshproof.reporting.compliance import Report
-from meshproof.reporting.diagnosis import root_cause_data
-from meshproof.reporting.drift import format_drift
-from meshproof.reporting.gate import EXCLUSIONS_LINE, WAIVER_LINE, Gate
-from meshproof.storage.run_folder import count_retries
+from meshproof.reporting.gate import EXCLUSIONS_LINE, WAIVER_LINE
+from meshproof.reporting.model import Compliance, format_counts
 
 # Limits for terminal output. compliance.json and the evidence files are complete.
-SHOWN_ROWS = 20
-SHOWN_SUBJECTS = 4
-SHOWN_EFFECTS = 8
+SCREEN_ROWS = 20
+SHOWN_ITEMS = 4
 SHOWN_FINDINGS = 8
-SHOWN_CHANGES = 8
+
+_INDENT = 14
+_COLOURS = {"PASSED": "green", "INCOMPLETE": "yellow", "INTERRUPTED": "yellow", "FAILED": "red"}
 
 
-class Terminal(Protocol):
-    """An output stream with colours, such as pytest's terminal reporter."""
+class _Field(NamedTuple):
+    """A label and its items.
 
-    def write_line(self, line: str, **markup: bool) -> None:
-        """Write one line; `markup` is any of bold, red and yellow."""
+    Attributes:
+        rows: the limit for each item; 0 for commands and paths, which are neither wrapped nor shortened.
+        priority: fields that do not fit on the last screen are printed above it, the highest number first.
+    """
 
-
-@dataclass(frozen=True)
-class _EscapingTerminal:
-    """Findings quote logs and responses from the clusters."""
-
-    terminal: Terminal
-
-    def write_line(self, line: str, **markup: bool) -> None:
-        self.terminal.write_line(escape_controls(line), **markup)
+    label: str
+    items: Sequence[str]
+    rows: int = 1
+    priority: int = 0
+    colour: str = "bold"
 
 
-def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None) -> None:
-    """Print the result, the diagnosis, violated and inconclusive requirements (causes first), and the counts."""
-    terminal = _EscapingTerminal(terminal)
-    terminal.write_line(report.headline, bold=True)
-    results, problem = report.gate.results, report.problem
-    if problem:
-        terminal.write_line(problem, red=True)
-    _print_diagnosis(terminal, root_cause_data(results), report.contradictions)
-    for verdict, colour in ((Outcome.VIOLATED, "red"), (Outcome.INCONCLUSIVE, "yellow")):
-        rows = [row for row in results.with_outcome(verdict) if row.reason != problem and not row.unobserved]
-        rows.sort(key=lambda row: row.rank)
-        for row in rows[:SHOWN_ROWS]:
-            terminal.write_line(f"{row.requirement.id} {verdict.value}: {row.requirement.title}", **{colour: True})
-            if row.deciding_check and row.deciding_check.expected:
-                terminal.write_line(f"  expected  {row.deciding_check.expected}")
-            terminal.write_line(f"  observed  {row.reason}")
-            if row.follows_from:
-                terminal.write_line(f"  follows from {', '.join(row.follows_from[:4])}")
-        if len(rows) > SHOWN_ROWS:
-            terminal.write_line(f"and {len(rows) - SHOWN_ROWS} more {verdict.value}")
-    _print_unobserved(terminal, [row for row in results.rows if row.unobserved and row.reason != problem])
-    _print_gate(terminal, report.gate)
-    for line in format_drift(drift, SHOWN_CHANGES) if drift else ():
-        terminal.write_line(line)
-    cause = results.root_cause
-    if cause:
-        terminal.write_line(f"fix first: {cause.requirement} (layer: {cause.layer.value})", bold=True)
-    counts = results.counts
-    shown = ("violated", "inconclusive", "met", "waived", "not-tested", "not-applicable", "not-covered")
-    terminal.write_line(", ".join(f"{counts[verdict]} {verdict.replace('-', ' ')}" for verdict in shown), bold=True)
-    if report.probe_bytes:
-        terminal.write_line(f"probe traffic: {format_megabytes(report.probe_bytes)}")
-    if retries := count_retries(report.run):
-        terminal.write_line(f"retried API requests and execs: {retries}")
+def format_summary(
+    compliance: Compliance, report: str, rerun: str, width: int, markup: Callable[..., str]
+) -> list[str]:
+    """Return the lines that end a run. The result and all that follows it fit in `SCREEN_ROWS`.
+
+    Args:
+        compliance: the results.
+        report: the path of the HTML report, or why there is none.
+        rerun: the command that repeats the failed checks, if any.
+        width: of the terminal, in columns.
+        markup: adds ANSI styles to a text, given as keyword arguments such as ``red=True``.
+    """
+    result = compliance.gate.result
+    replay, _, counts = compliance.summary.partition(f"{result}: ")
+    origin, headline = (
+        textwrap.wrap(escape_controls(text), width, max_lines=2) for text in (replay, f"{result}: {counts}")
+    )
+    fields = [
+        *_diagnosis(compliance),
+        *_coverage(compliance),
+        _Field("Left behind", compliance.run.left_behind or ["nothing"] * (result == "INTERRUPTED"), 0, 0, "yellow"),
+        _Field("Rerun", [rerun] if rerun else [], 0, 2),
+        _Field("Report", [report], 0),
+    ]
+    rendered = [list(_render(field, width)) for field in fields]
+    free = SCREEN_ROWS - len(origin) - len(headline)
+    above: list[str] = []
+    for index in sorted(range(len(fields)), key=lambda index: fields[index].priority):
+        free -= sum((_INDENT + len(text) - 1) // width + 1 for _, text in rendered[index])
+        rendered[index] = [(markup(label, **{fields[index].colour: True}), text) for label, text in rendered[index]]
+        if free < 0 and fields[index].priority:
+            above += map("".join, rendered[index])
+            rendered[index] = []
+    title = [markup(line, bold=True, **{_COLOURS[result]: True}) for line in headline]
+    return [*above, "", *origin, *title, *("".join(row) for rows in rendered for row in rows)]
 
 
-def _print_unobserved(terminal: Terminal, rows: Sequence[RequirementResult]) -> None:
-    if rows:
-        ids = _join_truncated([row.requirement.id for row in rows], SHOWN_EFFECTS, ", ")
-        terminal.write_line(f"could not observe: {pluralize(len(rows), 'requirement')} ({ids})", yellow=True)
-        _line(terminal, "first", rows[0].reason)
-        _line(terminal, "remedy", "check the API servers, kubelets and runner; if slow, raise probes.request_timeout")
+def _render(field: _Field, width: int) -> Iterator[tuple[str, str]]:
+    """Yield the label column and the text of each row."""
+    items, label = list(field.items), field.label
+    if field.rows and items[SHOWN_ITEMS:]:
+        items[SHOWN_ITEMS - 1 :] = [f"and {len(items) - SHOWN_ITEMS + 1} more"]
+    wrapper = textwrap.TextWrapper(width - _INDENT, max_lines=field.rows, placeholder=" ...", break_on_hyphens=False)
+    for item in map(escape_controls, items):  # findings quote logs and responses from the clusters
+        for text in wrapper.wrap(item) if field.rows else [item]:
+            yield label.ljust(_INDENT), text
+            label = ""
 
 
-def _print_gate(terminal: Terminal, gate: Gate) -> None:
-    untested: dict[str, list[str]] = {}
-    for row in gate.untested_in_scope:
-        untested.setdefault(row.reason, []).append(row.requirement.id)
-    for reason, ids in untested.items():
-        terminal.write_line(f"in scope but not tested: {format_list(ids)} ({reason})", yellow=True)
-    if untested:
-        terminal.write_line("  remedy    enable them, or list them in scope.exclude")
-    if gate.unneeded_exclusions:
-        terminal.write_line(f"warning: {EXCLUSIONS_LINE.format(format_list(gate.unneeded_exclusions))}", yellow=True)
-    for waiver in gate.waiver_data:
-        terminal.write_line(f"waiver {WAIVER_LINE.format(**waiver)}", red=waiver["status"] == "expired")
+def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
+    yield _Field("Error", [compliance.run.problem or ""], 2, 0, "red")
+    if not (cause := compliance.root_cause):
+        return
+    row, effects = compliance.requirement(cause.requirement), compliance.consequences
+    tolerated = "" if row.id in compliance.gate.blocking else " (does not fail the gate)"
+    yield _Field("Root cause", [cause.observed], 3, 0, "red")
+    yield _Field("  violates", [f"{row.id}{tolerated}, layer {cause.layer.label}"])
+    yield _Field("  likely", [cause.text] if cause.text != cause.observed else [], 2, 1)
+    yield _Field("  confirm", (row.confirm or row.repeat).splitlines()[:1], 0)
+    yield _Field("  remedy", [cause.remedy], 3, 1)
+    if effects:
+        areas = [area.name for area in compliance.areas if any(each.area == area.id for each in effects)]
+        where = format_list(areas) if len(areas) <= 2 else f"{areas[0]} and {len(areas) - 1} other areas"
+        yield _Field("  explains", [f"{format_counts(each.verdict for each in effects)}, in {where}"])
+    others = [f"{each.reason} ({each.id})" for each in compliance.unexplained(Outcome.VIOLATED)]
+    yield _Field("Also violated", others, 2, 1, "red")
+    contradictions = [f"{each.subject}: {each.control}, but {each.data}" for each in compliance.contradictions]
+    yield _Field("Contradiction", contradictions, 2, 3, "red")
 
 
-def _print_diagnosis(
-    terminal: Terminal, cause: dict[str, Any] | None, contradictions: tuple[Contradiction, ...]
-) -> None:
-    if cause is not None:
-        terminal.write_line(
-            f"root cause: {cause['requirement']} (layer: {cause['layer']}): {cause['title']}", red=True, bold=True
+def _coverage(compliance: Compliance) -> Iterator[_Field]:
+    rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
+    reasons: dict[str, list[str]] = {}
+    for row in (row for row in rows if not row.unobserved):
+        reasons.setdefault(row.reason, []).append(row.id)
+    yield _Field("Inconclusive", [_group(ids, reason) for reason, ids in reasons.items()], 2, 1, "yellow")
+    if unobserved := [row for row in rows if row.unobserved]:
+        first = _group([row.id for row in unobserved], unobserved[0].reason)
+        remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
+        yield _Field("Not observed", [first, remedy], 2, 1, "yellow")
+    if compliance.gate.result != "INTERRUPTED":
+        blocking = not compliance.root_cause and any(
+            ids[0] in compliance.gate.blocking for _, ids in compliance.untested
         )
-        _line(terminal, "where", _join_truncated(cause["where"], SHOWN_SUBJECTS, "; "))
-        _line(terminal, "observed", cause["observed"])
-        _line(terminal, "likely", cause["text"] if cause["text"] != cause["observed"] else "")
-        _line(terminal, "remedy", cause["remedy"])
-        _line(terminal, "explains", _join_truncated(cause["explains"], SHOWN_EFFECTS, ", "))
-    for contradiction in contradictions:
-        terminal.write_line(f"{contradiction.between} disagree: {contradiction.subject}", red=True)
-        _line(terminal, "control", contradiction.control)
-        _line(terminal, "data", contradiction.data)
-        _line(terminal, "likely", contradiction.meaning)
-        _line(terminal, "remedy", contradiction.remedy)
+        yield _Field("Not tested", [_group(ids, why) for why, ids in compliance.untested], 1, 2, "yellow")
+        yield _Field("  remedy", ["enable them, or list them in scope.exclude"] * blocking, 1, 2)
+    waivers = sorted(compliance.waivers, key=lambda waiver: waiver.status != "expired")
+    yield _Field("Waivers", [WAIVER_LINE.format(**dict(waiver)) for waiver in waivers], 2, 2)
+    if unneeded := compliance.gate.unneeded_exclusions:
+        yield _Field("Warning", [EXCLUSIONS_LINE.format(format_list(unneeded))], 2, 2, "yellow")
+    if drift := compliance.drift:
+        changes = (f"{each.subject}: {each.before} -> {each.after}" for each in drift.changes)
+        yield _Field("Drift", [drift.summary, *changes], 1, 3)
 
 
-def _line(terminal: Terminal, label: str, text: str) -> None:
-    if text:
-        terminal.write_line(f"  {label:<8}  {text}")
-
-
-def _join_truncated(items: list[str], limit: int, separator: str) -> str:
-    shown = separator.join(items[:limit])
-    return shown if len(items) <= limit else f"{shown}{separator}and {len(items) - limit} more"
+def _group(ids: Sequence[str], reason: str) -> str:
+    return f"{' and '.join(ids) if len(ids) <= 2 else pluralize(len(ids), 'requirement')}: {reason}"
 
 
 def format_verdict(

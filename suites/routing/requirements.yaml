@@ -188,11 +188,10 @@ requirements:
         A node's routes, or a cluster's inventory, IPAM blocks or VPC, could not be read; or a device, next hop or owner
         is unknown.
     remedy: >-
-      For a missing route, trace it from the CNI agent on the owning node, through the route reflectors or
-      clustermesh-apiserver, to the affected node. For a wrong one, remove static or stale routes (`ip route show table
-      all`), and check the encapsulation of the remote CIDR's IPPool and `keepOriginalNextHop` (Calico), or
-      `routing-mode` and `tunnel-protocol` (Cilium). With native routing, point the VPC route for each pod CIDR to its
-      node.
+      For a missing route, trace it from the CNI agent on the owning node to the affected node, and check the filters on
+      the way. For a wrong one, remove static or stale routes (`ip route show table all`), and check the encapsulation
+      of the remote CIDR's IPPool and `keepOriginalNextHop` (Calico), or `routing-mode` and `tunnel-protocol` (Cilium).
+      With native routing, point the VPC route for each pod CIDR to its node.
     layer: fib
     per_path: true
     symptom_of: [route-loss]

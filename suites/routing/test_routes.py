@@ -787,7 +787,7 @@ def _endpoints(route: FibRoute) -> Sequence[IPv4Address | None]:
 def _not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock]) -> str:
     regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
     if len(nodes) == 1:
-        return "only this node is affected: its routing agent missed the update, or the route was deleted from the FIB"
+        return "only this node is affected: a route filter on it rejects the route, or its agent missed the update"
     if len(owners) == 1:
         return f"{format_list(blocks[0].owners)} does not advertise the block"
     if len(regions) == 1:

@@ -368,11 +368,10 @@ def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
             certificate.fingerprint, Finding(location + f" ({certificate.subject})", expected, observed)
         )
     regions = {entry.region for entry in tls.secrets if entry.certificates}
-    earliest_expiry = min((certificate.not_after for _, certificate in certificates), default=tls.at)
     return conclude(
         expected=f"every certificate is valid now and for {budget.days} days, or is not overdue for renewal",
         examined=len({certificate.fingerprint for _, certificate in certificates}),
-        measured=f"earliest expiry {earliest_expiry:%Y-%m-%d}",
+        measured=f"earliest expiry {tls.first_expiry or tls.at:%Y-%m-%d}",
         what="certificates",
         violations=violations.values(),
         gaps=[

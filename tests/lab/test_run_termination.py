@@ -67,7 +67,7 @@ def small_run(no_shared_lab, tmp_path):
 @pytest.mark.slow
 def test_lab_stops_with_run(small_run, tmp_path, signum, exit_code):
     for line in small_run.stdout:
-        if line.startswith("small is up after"):
+        if "small is up" in line:
             break
     assert _processes_of(tmp_path / "reports")
 

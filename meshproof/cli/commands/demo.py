@@ -16,4 +16,5 @@ def demo(**options: Any) -> None:
 
     This needs no cluster, no lab and no privileges. The exit code is 1, as for any run that finds a violation.
     """
-    exec_pytest({"replay": str(RECORDING), **options}, ["-m", "not disruptive", "-q", "--tb=no", "-rN"])
+    click.echo("This demo is meant to fail: in the recorded lab, one node rejects a BGP route.")
+    exec_pytest({"replay": str(RECORDING), **options}, ["-m", "not disruptive"])

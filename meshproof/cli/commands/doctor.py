@@ -189,4 +189,4 @@ def _summary(gate: Gate, failed: bool) -> str:
     if gate.blocking:
         ids = format_list(row.requirement.id for row in gate.blocking)
         return f"NOT READY: the gate requires {ids}. Take the steps above, or set scope.exclude."
-    return f"READY: a run would test up to {gate.verified} of {gate.applicable} applicable requirements."
+    return f"READY: a run would test up to {gate.verified} of {gate.applicable} requirements."

@@ -46,7 +46,7 @@ def nightly(file: str, arguments: tuple[str, ...], reports: Path, retain: int | 
         return ProvisionError.exit_code
     environment = resolve_environment(file).name
     earlier = list_runs(reports, environment)
-    code = _run(pytest_command({"env": file, "reports": str(reports), "quiet": True}, arguments))
+    code = _run(pytest_command({"env": file, "reports": str(reports)}, arguments))
     created = [folder for folder in list_runs(reports, environment) if folder not in earlier]
     published = bool(created) and _attempt(lambda: _publish(load_run(created[0]), retain, **targets))
     return code or (0 if published else ProvisionError.exit_code)

@@ -181,3 +181,14 @@ class Tls:
     presented: tuple[PresentedChain, ...] = ()
     logins: tuple[Login, ...] = ()
     gaps: tuple[Gap, ...] = ()
+
+    @property
+    def first_expiry(self) -> datetime | None:
+        """The earliest end of validity among all observed and planned certificates."""
+        chains = (
+            self.trusted_cas,
+            *(entry.certificates for entry in self.secrets),
+            *(file.ca_bundle for file in self.files),
+            *(handshake.chain for handshake in self.presented),
+        )
+        return min((certificate.not_after for chain in chains for certificate in chain), default=None)

@@ -41,12 +41,12 @@ def build_allure(run: FinishedRun) -> Path:
 
 
 def _configuration(compliance: Compliance) -> dict[str, Any]:
-    replay = " (replay)" if compliance.run.replay_of else ""
-    gate = compliance.gate  # in the title, because Allure shows 100% however many requirements are skipped
-    result = f"{gate.result}, {gate.verified} of {gate.applicable} verified, {compliance.counts['violated']} violated"
+    # The result is in the title, because Allure shows 100% however many requirements are skipped.
+    replay, result = " (replay)" if compliance.run.replay_of else "", compliance.gate.result
+    counts = compliance.summary.partition(f"{result}: ")[2]
     options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "order,asc"}
     return {
-        "name": f"{compliance.environment.name}{replay}: {result}",
+        "name": f"{compliance.environment.name}{replay} {result}: {counts}",
         "output": "report",
         "historyPath": "history.jsonl",
         "hideLabels": ["suite"],

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from statistics import median
 from typing import Literal, TypeAlias, TypeVar
 
 from meshproof.model.facts import Mtu, PathMtu, PathPerformance, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan
+from meshproof.model.verdict import Outcome
 
 MAX_ROWS = 24
 """Of a node matrix, unless that leaves fewer than two per region."""
 
 T = TypeVar("T")
-Status: TypeAlias = Literal["ok", "failed", "unknown"]
+Status: TypeAlias = Literal["ok", "failed", "unknown", "neutral"]
 
 
 @dataclass(frozen=True)
@@ -40,6 +40,22 @@ class Matrix:
     nodes: Mapping[tuple[NodeKey, NodeKey], Cell]
     rows: Sequence[NodeKey]
 
+    @property
+    def status(self) -> Status:
+        """The worst status of a cell."""
+        found = {cell.status for cell in (*self.regions.values(), *self.nodes.values())}
+        worst_first: tuple[Status, ...] = ("failed", "unknown", "neutral")
+        return next((status for status in worst_first if status in found), "ok")
+
+    def agreeing_with(self, verdict: Outcome) -> Matrix:
+        """Remove the marks that contradict the verdict, which rests on more than the cells show."""
+        wrong = {Outcome.MET: "failed", Outcome.VIOLATED: "" if self.status == "failed" else "ok"}.get(verdict)
+
+        def corrected(cells: Mapping[T, Cell]) -> dict[T, Cell]:
+            return {key: replace(x, status="neutral") if x.status == wrong else x for key, x in cells.items()}
+
+        return Matrix(corrected(self.regions), corrected(self.nodes), self.rows)
+
 
 def build_matrices(
     plan: Plan, probes: ReachabilityMatrix | None, performance: PathPerformance | None, mtu: Mtu | None
@@ -51,7 +67,7 @@ def build_matrices(
     matrices = {
         "pods": _matrix(*pods, lambda group: _reachability(group, healthy)),
         "underlay": _matrix(*hosts, lambda group: _reachability(group, healthy)),
-        "latency": replace(_matrix(*pods, _latency), regions=_region_latency(plan, performance or PathPerformance(()))),
+        "latency": Matrix(_region_latency(plan, performance or PathPerformance(())), {}, ()),
         "mtu": _mtu_matrix(plan, mtu or Mtu()),
     }
     if probes.ipv6 and (ipv6 := build_matrices(plan, probes.ipv6, None, None).get("pods")):
@@ -120,26 +136,22 @@ def _reachability(probes: list[Probe], healthy: set[int]) -> Cell:
     return Cell("unknown", text, f"{len(lost)} inconclusive") if lost else Cell("ok", text)
 
 
-def _latency(probes: list[Probe]) -> Cell:
-    if times := [probe.rtt for probe in probes if probe.rtt is not None]:
-        return Cell("ok", _milliseconds(median(times)), f"maximum {_milliseconds(max(times))} ms")
-    return Cell("unknown", "", "no response")
-
-
 def _region_latency(plan: Plan, performance: PathPerformance) -> dict[tuple[str, str], Cell]:
     cells = {}
     for pair in performance.pairs:
-        text = "" if pair.pod_rtt is None else _milliseconds(pair.pod_rtt)
+        text = "" if pair.pod_rtt is None else format_milliseconds(pair.pod_rtt)
         if pair.rtt_overhead is None or pair.node_rtt is None:
             cell = Cell("unknown", text, pair.detail)
         else:
             slow = pair.rtt_overhead > plan.budgets.rtt_overhead.total_seconds()
-            cell = Cell("failed" if slow else "ok", text, f"{_milliseconds(pair.node_rtt)} ms between nodes")
+            slow |= (pair.pod_rtt or 0) > plan.budgets.rtt.total_seconds()
+            cell = Cell("failed" if slow else "ok", text, f"{format_milliseconds(pair.node_rtt)} ms between nodes")
         cells[pair.source_region, pair.target_region] = cell
     return cells
 
 
-def _milliseconds(seconds: float) -> str:
+def format_milliseconds(seconds: float) -> str:
+    """Format a duration as a number of milliseconds, without the unit."""
     return f"{seconds * 1000:.{2 if seconds < 0.001 else 1 if seconds < 0.1 else 0}f}"
 
 

@@ -14,12 +14,15 @@ from markupsafe import Markup, escape
 
 from meshproof.model.facts import Enforcement, Federation, Mtu, PathPerformance, ReachabilityMatrix, Routing
 from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.verdict import Outcome
 from meshproof.reporting.header import header_fields
+from meshproof.reporting.html.key_figures import JUDGED_BY, deciding_requirement, key_figures
 from meshproof.reporting.html.matrices import build_matrices
 from meshproof.reporting.html.outages import outage_rows
 from meshproof.reporting.html.policy import access_rows
 from meshproof.reporting.html.topology import build_links, place_regions
 from meshproof.reporting.loader import FinishedRun
+from meshproof.reporting.model import format_counts
 
 TEMPLATES = Path(__file__).parents[1] / "templates/html"
 
@@ -34,9 +37,10 @@ def render_html(run: FinishedRun) -> str:
     return template.render(
         **dict(run.compliance),
         **_measurements(run),
+        compliance=run.compliance,
         header=header_fields(run.compliance),
         by_id={row.id: row for row in run.compliance.requirements},
-        outage_rows=outage_rows(run),
+        Outcome=Outcome,
         style=(TEMPLATES / "page.css").read_text(encoding="utf-8"),
         script=script,
         script_hash=b64encode(sha256(script.encode()).digest()).decode(),
@@ -45,12 +49,17 @@ def render_html(run: FinishedRun) -> str:
 
 def _measurements(run: FinishedRun) -> dict[str, Any]:
     if run.fleet is None:
-        return dict.fromkeys(("matrices", "links", "access"), ())
+        return dict.fromkeys(("matrices", "links", "access", "figures", "outage_rows"), ())
     plan = run.fleet.plan
     probes, performance = run.facts("reachability", ReachabilityMatrix), run.facts("performance", PathPerformance)
     matrices = build_matrices(plan, probes, performance, run.facts("mtu", Mtu))
-    enforcement = run.facts("enforcement", Enforcement)
+    judged = {name: deciding_requirement(run.compliance, name) for name in JUDGED_BY}
+    matrices |= {name: each.agreeing_with(row.verdict) for name, each in matrices.items() if (row := judged.get(name))}
+    enforcement, outages = run.facts("enforcement", Enforcement), outage_rows(run)
     return {
+        "judged": judged,
+        "outage_rows": outages,
+        "figures": key_figures(run, plan, outages),
         "plan": plan,
         "positions": place_regions(plan),
         "matrices": matrices,
@@ -69,7 +78,7 @@ def _environment() -> Environment:
         lstrip_blocks=True,
         optimized=False,  # constant folding costs more than it saves in a single rendering
     )
-    environment.filters |= {"prose": _prose, "listing": format_list, "plural": pluralize}
+    environment.filters |= {"prose": _prose, "listing": format_list, "plural": pluralize, "counts": format_counts}
     return environment
 
 

@@ -11,7 +11,7 @@ from meshproof.analysis.policy.judges.flows import flows_by_intent, working_path
 from meshproof.analysis.policy.judges.observed import PROPAGATION_MODES, FlowResult, ObservedFlow, role_of
 from meshproof.model.facts import Enforcement, Participant, PeerKind, ProbeMode
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import PolicyPlan
+from meshproof.model.plan import DATABASE, PolicyPlan
 from meshproof.reporting.html.matrices import Cell
 
 _PEERS = {
@@ -46,6 +46,19 @@ def access_rows(intent: PolicyPlan, enforcement: Enforcement) -> list[AccessRow]
                 groups[_peer(flow.source) + suffix, _peer(flow.target)][allowed].append(flow)
     rows = [_row(peers, flows[True], flows[False], working_paths(enforcement)) for peers, flows in groups.items()]
     return sorted(rows, key=lambda row: ("failed", "unknown", "ok").index(row.result.status))
+
+
+def database_ports(intent: PolicyPlan, enforcement: Enforcement) -> tuple[str, list[str]]:
+    """Return the ports of the database pods that accepted a probe ("TCP 26257"), and the peers that sent these."""
+    flows = flows_by_intent(enforcement, intent)
+    passed = [
+        flow
+        for flow in (*flows[True], *flows[False])
+        if flow.result is FlowResult.PASSED
+        and flow.trial.mode not in PROPAGATION_MODES
+        and role_of(flow.target) == DATABASE
+    ]
+    return format_open_ports(passed), sorted({_peer(flow.source) for flow in passed})
 
 
 def _peer(participant: Participant) -> str:

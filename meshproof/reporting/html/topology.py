@@ -28,7 +28,7 @@ class Link:
     @property
     def status(self) -> Status:
         """A link is "ok" only if it carried pod traffic and every layer succeeded in both directions."""
-        complete = all(cell and cell.status == "ok" for cells in self.layers.values() for cell in cells)
+        complete = all(cell and cell.status in ("ok", "neutral") for cells in self.layers.values() for cell in cells)
         return "failed" if self.broken else "ok" if complete and "Pods" in self.layers else "unknown"
 
 

@@ -188,7 +188,7 @@ def test_workloads_and_certificates_are_verified_without_login(members, tmp_path
     assert run.returncode == 11, run.stdout + run.stderr
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert [report["counts"][verdict] for verdict in ("met", "violated", "inconclusive")] == [19, 0, 0], run.stdout
-    assert "(needs database.access)" in report["summary"]
+    assert "needs database.access" in run.stdout
 
 
 def test_standby_rejects_writes(members):

@@ -53,7 +53,7 @@ def test_run_replaces_itself_with_pytest(environment, monkeypatch):
     monkeypatch.setattr(os, "execv", lambda _, argv: command.extend(argv))
     main(f"run -n0 --requirement A {environment} -k bgp --keep --requirement B".split())
     expected = "--env=a.yaml --numprocesses=0 --requirement=A --requirement=B --keep --reports=reports -k bgp"
-    assert command[command.index("-c") + 2 :] == expected.split()
+    assert command[command.index("--brief") + 1 :] == expected.split()
 
 
 @pytest.mark.parametrize(

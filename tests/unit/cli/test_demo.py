@@ -4,6 +4,12 @@ import json
 import subprocess
 import sys
 
+import pytest
+
+from meshproof.cli.commands.demo import RECORDING
+from meshproof.cli.coverage import predict_coverage
+from meshproof.model.fleet import Fleet
+from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
 
 
@@ -13,10 +19,31 @@ def test_names_the_rejected_route(tmp_path):
     assert result.returncode == 1, result.stderr
     assert "UNVERIFIED" not in result.stdout
     assert "disagree" not in result.stdout, "the missing route also explains the probes in the other direction"
+    lines = result.stdout.splitlines()
+    assert len(lines) <= 30
+    assert "meant to fail" in lines[0]
+    answer = [
+        "FAILED: *",
+        "Root cause *node-2 -> 192.168.64.128/26*no route",
+        "  likely *filter*",
+        "  confirm *kubectl *",
+    ]
+    pytest.LineMatcher(lines[-20:]).fnmatch_lines([*answer, "  explains *violated*", "Report *compliance.html"])
+    assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert report["root_cause"]["requirement"] == "NET-ROUTE-008"
+    predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet), {})
+    assert predicted.counts["not-applicable"] == report["counts"]["not-applicable"], "`doctor` counts as a run does"
     stale = [
         row["id"] for row in report["requirements"] if row["verdict"] == "inconclusive" and not row["follows_from"]
     ]
     assert not stale, "run `python -m meshproof.lab.tools.record_demo`"
     assert (tmp_path / "latest" / "compliance.html").is_file()
+
+
+@pytest.mark.parametrize(("option", "advice"), [("--requirment", "'--requirement'?"), ("--lf", "use --rerun-failed")])
+def test_rejected_option_gets_one_line_of_advice(option, advice):
+    command = [sys.executable, "-m", "meshproof", "run", "prod.yaml", option]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    [line] = result.stderr.strip().splitlines()
+    assert (result.returncode, line.endswith(advice)) == (4, True)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
+from fnmatch import fnmatch
 
 import pytest
 
@@ -13,6 +15,7 @@ from meshproof.gathering import database_readiness
 from meshproof.gathering.live import LiveSource
 from meshproof.kube.errors import ProbeError
 from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.probes import preflight
 from meshproof.probes.runtime import deploy
@@ -20,6 +23,8 @@ from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.probe_pods import DeleteProbePods
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import resolve_environment
 from meshproof.storage.run_folder import Run, count_retries
@@ -93,7 +98,7 @@ def test_setup_and_teardown_order(run, calls):
     assert calls == ["up", "preflight", "sweep", "place", "listening"]
     assert json.loads(run.probes.read_text())["run"] == "run-1"
     live.close(run)
-    assert calls[5:] == ["remove", "down"]
+    assert (calls[5:], list(live.left_behind())) == (["remove", "down"], [])
     live.close(run)
     assert calls[5:] == ["remove", "down"]
 
@@ -142,6 +147,24 @@ def test_teardown_continues_after_probe_removal_error(run, calls, monkeypatch):
     assert calls[-1] == "down"
 
 
+@pytest.mark.parametrize("step", ["create_probe_pods", "remove"])
+def test_names_the_regions_in_which_probe_pods_remain(run, calls, monkeypatch, step):
+    def delete(remedy):
+        if remedy.region == PLAN.regions[1].name:
+            raise OutageError("connection refused")
+
+    monkeypatch.setattr(DeleteProbePods, "apply", delete)
+    monkeypatch.setattr(deploy, step, lambda *_: (_ for _ in ()).throw(KeyboardInterrupt()))
+    live = source(calls)
+    with suppress(KeyboardInterrupt):
+        live.open(run, NoProgress())
+    with pytest.raises((KeyboardInterrupt, OutageError)):
+        live.close(run)
+    [left] = live.left_behind()
+    assert fnmatch(left, f"probe pods of run * (in {PLAN.regions[1].name}); run `meshproof heal {PLAN.name}`")
+    assert calls[-1] == "down"
+
+
 def test_missing_permission_is_provision_error(run, calls, monkeypatch):
     def refuse(_mesh: object) -> None:
         raise MissingPermissions("eu: the verifier may not\n  list nodes at the cluster scope")
@@ -187,3 +210,8 @@ def test_environment_error_takes_precedence_over_probe_error(run, calls, monkeyp
     with pytest.raises(ProvisionError, match="the lab has ended"):
         source(calls, problem="the lab has ended").open(run, NoProgress())
     assert calls[-1] == "place"
+
+
+def test_a_region_without_probe_pods_gives_the_cause():
+    gap = Gap("east", "probe pods", "the exec did not finish within 20 s")
+    assert ProbeSet("run-1", "meshproof", "", (), gaps=(gap,)).absence("east").endswith(gap.error)

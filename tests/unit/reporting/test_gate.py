@@ -26,7 +26,7 @@ def headline(requirement, outcome, reason, **fields):
 
 def test_passes_without_the_optional_outages_and_says_so():
     assert headline(TWO_REGIONS, Outcome.NOT_TESTED, "needs --outages all", needs_all_outages=True) == (
-        "PASSED: 1 of 2 verified. Not tested: 1 (needs --outages all)."
+        "PASSED: 1 of 2 requirements met, 1 not tested"
     )
 
 
@@ -40,4 +40,4 @@ def test_passes_without_the_optional_outages_and_says_so():
     ],
 )
 def test_any_other_undecided_requirement_is_incomplete(requirement, outcome, reason):
-    assert headline(requirement, outcome, reason).startswith("INCOMPLETE: 1 of 2 verified")
+    assert headline(requirement, outcome, reason).startswith("INCOMPLETE: 1 of 2 requirements met")

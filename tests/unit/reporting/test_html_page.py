@@ -6,10 +6,13 @@ import pytest
 
 from meshproof.analysis.drift.model import Category, Change, Drift
 from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import Tls
+from meshproof.reporting.html.key_figures import JUDGED_BY
 from meshproof.reporting.html.page import render_html
+from meshproof.storage.facts import read_facts
 from tests.browser import chromium
 from tests.unit.analysis.survival.outage_samples import outage
-from tests.unit.reporting.html_samples import finished_run, probe_matrix
+from tests.unit.reporting.html_samples import RECORDINGS, finished_run, probe_matrix
 
 MARKUP = '"></title></script><img class=injected src="https://example.invalid/a"> `<b class=injected>`'
 IDS = [each.id for each in load_catalogue().requirements]
@@ -45,7 +48,7 @@ def search(browser, text):
 
 def test_first_screen_and_sections(browser, red):
     browser.open(red)
-    assert browser.texts("h1 strong, #cause .lead a") == ["FAILED", "NET-ROUTE-008"]
+    assert browser.texts("h1 strong, #cause .lead") == ["FAILED", "us-east-1-node-1 -> 192.168.64.0/26"]
     assert browser.texts("#cause .command")[0].startswith("kubectl --context us-east-1 ")
     assert browser.texts("#changes p") == ["1 change since run-0 (routes 1)"]
     assert browser.evaluate("document.querySelector('.overview').getBoundingClientRect().bottom <= innerHeight")
@@ -54,13 +57,31 @@ def test_first_screen_and_sections(browser, red):
     assert browser.evaluate("document.querySelector('#outages img').naturalWidth")
 
 
+def test_green_first_screen_has_the_key_figures_and_healthy_matrices_are_collapsed(browser, tmp_path):
+    tls = read_facts(RECORDINGS / "real-calico/facts/tls.json", Tls)
+    browser.open(write_page(finished_run(tmp_path, outage=outage(), tls=tls)))
+    rto, rpo, survival, ports, rtt, expiry = browser.texts("#figures b")
+    assert (rto, rpo, survival, ports) == ("4.0 s (budget 30 s)", "0", "not measured", "TCP 8080, 26257")
+    assert (rtt[-3:], expiry) == (" ms", f"{tls.first_expiry:%Y-%m-%d}")
+    assert len(browser.texts("#figures .ok")) == 5
+    assert browser.evaluate("document.querySelector('#figures').getBoundingClientRect().bottom <= innerHeight")
+    assert (len(browser.texts("#matrices summary .ok")), browser.texts(".matrix")) == (4, [])
+
+
+def test_no_figure_is_marked_healthy_against_its_verdict(browser, tmp_path):
+    assert {name for names in JUDGED_BY.values() for name in names} <= set(IDS)
+    browser.open(write_page(finished_run(tmp_path, {names[0]: "too slow" for names in JUDGED_BY.values()})))
+    assert browser.texts("#figures .ok, #regions-latency .ok, #regions-mtu .ok, #nodes-latency") == []
+    assert len(browser.texts("#figures .failed")) == 4
+
+
 def test_search_filter_and_links(browser, red):
     browser.open(red)
     assert browser.texts(ROWS) == IDS
     assert search(browser, "192.168.64.0/26 US-EAST-1-node-1") == ["NET-ROUTE-008"]
     assert search(browser, "no-such-(word") == []
     assert browser.texts("#shown") == [f"0 of {len(IDS)} shown"]
-    browser.evaluate("document.querySelector('#cause .lead a').click()")
+    browser.evaluate("document.querySelector('#cause dd a').click()")
     assert browser.texts("#NET-ROUTE-008 .command")
     browser.evaluate("document.getElementById('verdict').value = 'violated'")
     assert search(browser, " ") == ["NET-ROUTE-008", "NET-POD-002"]

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from meshproof.model.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
+from meshproof.model.verdict import Outcome
 from meshproof.reporting.html import outages
 from meshproof.reporting.html.matrices import MAX_ROWS, Cell, build_matrices
 from meshproof.reporting.html.policy import access_rows
@@ -60,11 +61,20 @@ def test_one_path_decides_the_mtu_cell(largest, status):
     assert (cell.status, cell.text) == (status, str(largest or 1450))
 
 
-@pytest.mark.parametrize(("node_rtt", "status"), [(0.0615, "ok"), (0.05, "failed"), (None, "unknown")])
-def test_latency_is_compared_with_the_underlay(node_rtt, status):
-    performance = PathPerformance((RegionPairPerformance(A, B, 9, 0.062, node_rtt),))
+@pytest.mark.parametrize(
+    ("pod_rtt", "node_rtt", "status"),
+    [(0.012, 0.0115, "ok"), (0.012, 0.005, "failed"), (0.012, None, "unknown"), (2.0, 2.0, "failed")],
+)
+def test_latency_is_compared_with_the_underlay_and_the_budget(pod_rtt, node_rtt, status):
+    performance = PathPerformance((RegionPairPerformance(A, B, 9, pod_rtt, node_rtt),))
     cell = build_matrices(PLAN, None, performance, None)["latency"].regions[A, B]
-    assert (cell.status, cell.text) == (status, "62.0")
+    assert (cell.status, float(cell.text)) == (status, pod_rtt * 1000)
+
+
+def test_a_small_path_mtu_is_no_failure_if_its_requirement_is_met():
+    path = next(path for path in recorded(Mtu).paths if not path.source.on_host)
+    matrix = build_matrices(PLAN, None, None, Mtu((replace(path, largest=1300),)))["mtu"]
+    assert [matrix.agreeing_with(each).status for each in (Outcome.MET, Outcome.VIOLATED)] == ["neutral", "failed"]
 
 
 @pytest.mark.parametrize(

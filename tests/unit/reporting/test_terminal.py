@@ -1,0 +1,20 @@
+"""The summary fits on the last screen, whatever fails."""
+
+import pytest
+
+from meshproof.model.catalogue import load_catalogue
+from meshproof.reporting.terminal import format_summary
+from tests.unit.reporting.html_samples import finished_run
+
+
+@pytest.mark.parametrize("width", [80, 120])
+def test_the_answer_takes_at_most_20_rows(tmp_path, width):
+    violated = {each.id: f"{each.id} " + "long words " * 100 for each in load_catalogue().requirements}
+    compliance = finished_run(tmp_path, violated).compliance
+    lines = format_summary(
+        compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", width, lambda text, **_: text
+    )
+    answer = lines[lines.index("") + 1 :]
+    assert sum(-(-len(line) // width) for line in answer) <= 20
+    pytest.LineMatcher(answer).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  explains *", "Report *"])
+    assert any(line.startswith("Also violated") for line in lines)
