@@ -28,6 +28,8 @@ REPORT_OPTIONS = (
         flag_value="",
         help="Check only what failed in the folder RUN, or in the environment's last run.",
     ),
+    click.Option(["--region"], metavar="NAME", help="Verify only this region: its findings and its outages."),
+    click.Option(["--node"], metavar="NAME", help="Report only the findings that concern this node. No disruption."),
     click.Option(["-v", "--verbose"], is_flag=True, help="Show pytest's output, with every check and failure."),
     click.Option(
         ["--gate"], type=click.Choice(["must", "all"]), help="With all, SHOULD requirements decide the exit code too."
@@ -40,7 +42,6 @@ OUTAGE_OPTIONS = (
         ["--outages"], type=click.Choice(["needed", "all"]), help="With all, inject every mode in each region."
     ),
     click.Option(["--outage"], metavar="NAME", multiple=True, help="Inject only this outage. Repeatable."),
-    click.Option(["--region"], metavar="NAME", help="Inject outages only into this region."),
     click.Option(
         ["--accept-quorum-loss"],
         metavar="DATABASE|system|all",

@@ -121,6 +121,9 @@ def _coverage(compliance: Compliance) -> Iterator[_Field]:
         )
         yield _Field("Not tested", [_group(ids, why) for why, ids in compliance.untested], 1, 2, "yellow")
         yield _Field("  remedy", ["enable them, or list them in scope.exclude"] * blocking, 1, 2)
+    if hidden := [row for row in compliance.requirements if any(x.verdict is Outcome.NOT_COVERED for x in row.tests)]:
+        text = _group([row.id for row in hidden], "violated or inconclusive outside the selected region or node")
+        yield _Field("Elsewhere", [text], 1, 0, "yellow")
     waivers = sorted(compliance.waivers, key=lambda waiver: waiver.status != "expired")
     yield _Field("Waivers", [WAIVER_LINE.format(**dict(waiver)) for waiver in waivers], 2, 2)
     if unneeded := compliance.gate.unneeded_exclusions:

@@ -46,6 +46,7 @@ def outage() -> None:
 
 
 @outage.command(params=[*OUTAGE_OPTIONS])
+@click.option("--region", metavar="NAME", help="Plan only the outages of this region.")
 @click.argument("file", type=click.Path(path_type=Path))
 def plan(
     file: Path, outages: str | None, outage: tuple[str, ...], region: str | None, accept_quorum_loss: tuple[str, ...]

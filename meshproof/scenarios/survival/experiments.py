@@ -87,13 +87,9 @@ class OutageSelection:
         if self.region not in (None, *(regions := [region.name for region in fleet.plan.regions])):
             raise ProvisionError("no such region", where=f"--region {self.region}", expected=", ".join(regions))
         known = {each.name: each for each in (*extended, *default) if self.region in (None, each.region)}
-        for name in self.names or (None,):
-            if not known or name not in (None, *known):
-                raise ProvisionError(
-                    "no such outage",
-                    where=f"--region {self.region}" if name is None else f"--outage {name}",
-                    expected=", ".join(known) or "--allow-disruption NAME, and a database section",
-                )
+        for name in (name for name in self.names if name not in known):
+            expected = ", ".join(known) or "--allow-disruption NAME, and a database section"
+            raise ProvisionError("no such outage", where=f"--outage {name}", expected=expected)
         if self.names:
             return tuple(each for each in known.values() if each.name in self.names)
         if self.everything:
