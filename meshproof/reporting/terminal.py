@@ -94,7 +94,7 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
     yield _Field("  violates", [f"{row.id}{tolerated}, layer {cause.layer.label}"])
     yield _Field("  likely", [cause.text] if cause.text != cause.observed else [], 2, 1)
     yield _Field("  confirm", (row.confirm or row.repeat).splitlines()[:1], 0)
-    yield _Field("  remedy", [cause.remedy], 3, 1)
+    yield _Field("  remedy", [cause.remedy], 4, 1)
     if effects:
         areas = [area.name for area in compliance.areas if any(each.area == area.id for each in effects)]
         where = format_list(areas) if len(areas) <= 2 else f"{areas[0]} and {len(areas) - 1} other areas"

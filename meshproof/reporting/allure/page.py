@@ -44,9 +44,10 @@ def _configuration(compliance: Compliance) -> dict[str, Any]:
     # The result is in the title, because Allure shows 100% however many requirements are skipped.
     replay, result = " (replay)" if compliance.run.replay_of else "", compliance.gate.result
     counts = compliance.summary.partition(f"{result}: ")[2]
-    options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "order,asc"}
+    cause = f"; root cause {compliance.root_cause.requirement}" if compliance.root_cause else ""
+    options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "status,asc"}
     return {
-        "name": f"{compliance.environment.name}{replay} {result}: {counts}",
+        "name": f"{compliance.environment.name}{replay} {result}: {counts}{cause}",
         "output": "report",
         "historyPath": "history.jsonl",
         "hideLabels": ["suite"],

@@ -49,7 +49,9 @@ class Matrix:
 
     def agreeing_with(self, verdict: Outcome) -> Matrix:
         """Remove the marks that contradict the verdict, which rests on more than the cells show."""
-        wrong = {Outcome.MET: "failed", Outcome.VIOLATED: "" if self.status == "failed" else "ok"}.get(verdict)
+        wrong = "failed" if verdict is Outcome.MET else None
+        if verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and self.status == "ok":
+            wrong = "ok"
 
         def corrected(cells: Mapping[T, Cell]) -> dict[T, Cell]:
             return {key: replace(x, status="neutral") if x.status == wrong else x for key, x in cells.items()}

@@ -80,7 +80,7 @@ def test_excluding_the_login_hides_nothing_once_it_is_set():
     gate = Gate(predict_coverage(fleet), "must", scope, (), None)
     assert gate.in_scope(gate.results.row("DB-FORM-001"))
     assert gate.unneeded_exclusions == ("NET-POD-002", "NET-ADDR")
-    assert replace(gate, narrowed=True).unneeded_exclusions == ()
+    assert replace(gate, filters=("-m dns",)).unneeded_exclusions == ()
 
 
 def test_requirements_above_the_tier_name_it_and_pass_the_gate():
