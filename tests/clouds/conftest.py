@@ -11,6 +11,7 @@ from functools import reduce
 import psutil
 import pytest
 import yaml
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshproof.cli.commands import down, up  # noqa: F401 - imported before any fork, so that no child has to
 from meshproof.cli.main import main
@@ -18,6 +19,7 @@ from meshproof.provision.cloud import ec2
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.infrastructure.aws import resources
 from meshproof.provision.pipeline import Pipeline
+from meshproof.provision.pki import LOOPBACK, CertificateAuthority
 from meshproof.provision.progress import NoProgress
 from tests.clouds.arm_double import TENANT, ArmDouble
 from tests.clouds.double import AZ_HOME, BLACKHOLE_PROXY, ROOT
@@ -94,15 +96,15 @@ def aws_double():
 def azure_double(tmp_path_factory):
     assert (AZ_HOME / "bin" / "az").exists(), "`make test-clouds` installs the Azure CLI"
     folder = tmp_path_factory.mktemp("azure")
-    certificate = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out crt -subj /CN=arm"
-    subprocess.run([*certificate.split(), "-addext", "subjectAltName=IP:127.0.0.1"], cwd=folder, check=True)
-    with ArmDouble().serving((str(folder / "crt"), str(folder / "key"))) as double:
+    authority = CertificateAuthority("double", folder)
+    pair = authority.issue("arm", usages=[ExtendedKeyUsageOID.SERVER_AUTH], addresses=[LOOPBACK])
+    with ArmDouble().serving((str(pair.certificate), str(pair.key))) as double:
         double.environ = {
             "PATH": f"{folder}:{os.environ['PATH']}",
             "AZURE_CONFIG_DIR": str(folder / "config"),
             "AZURE_CORE_COLLECT_TELEMETRY": "false",
             "AZURE_CORE_INSTANCE_DISCOVERY": "false",
-            "REQUESTS_CA_BUNDLE": str(folder / "crt"),
+            "REQUESTS_CA_BUNDLE": str(authority.certificate_file),
         }
         endpoints = ("resource-manager", "active-directory", "active-directory-resource-id", "management")
         urls = " ".join(f"--endpoint-{name} {double.url}" for name in endpoints)
