@@ -28,7 +28,7 @@ from meshproof.probes.observers.mtu.path_mtu import MAX_TARGETS
 from meshproof.probes.observers.reachability.matrix import choose_targets, protocols_of
 from meshproof.probes.observers.underlay.nodes import MAX_TRACE_TARGETS
 from meshproof.probes.runtime.probe_pods import ProbePod
-from meshproof.storage.facts import facts_file, write_facts
+from meshproof.storage.facts import facts_file, read_facts, write_facts
 from meshproof.storage.serialization import from_json, to_json
 from tests.topologies import SAMPLES
 from tests.unit.analysis import cilium_world, world
@@ -213,7 +213,7 @@ class LargeMesh:
                     node.region, node.name, prefix, "Node", "unicast", True, True, owner.address, path, peer
                 )
 
-        recorded = RECORDINGS / self.lab.profile / "facts/federation.json"
+        recorded = RECORDINGS / self.lab.profile / "facts/federation.json.gz"
         return {
             "inventory": world._inventory(self.lab, matrix),
             "addressing": self.with_block_size(world._addressing(self.lab)),
@@ -221,7 +221,7 @@ class LargeMesh:
             "routing": facts.Routing(world._sessions(self.lab), self.tables(rib, "prefix")),
             "paths": world._paths(self.lab, matrix),
             "components": world._components(self.lab),
-            "federation": self.with_connects(from_json(facts.Federation, recorded.read_bytes())),
+            "federation": self.with_connects(read_facts(recorded, facts.Federation)),
         }
 
     def cilium_families(self, matrix: facts.ReachabilityMatrix) -> dict[str, Any]:

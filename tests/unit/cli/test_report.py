@@ -14,6 +14,7 @@ from meshproof.reporting.integrity import render_checksums
 from meshproof.reporting.loader import load_run
 from meshproof.reporting.model import SCHEMA_FILE, schema_text
 from meshproof.reporting.writer import RENDERERS
+from meshproof.storage.files import read_bytes, write_text
 from tests.browser import chromium
 from tests.nodejs import path_with_node
 
@@ -30,7 +31,7 @@ def original(tmp_path_factory, pytestconfig):
     def misaddress(inventory):
         next(pod for pod in inventory["pods"] if not pod["host_network"]).update(name=MARKUP, ip="203.0.113.9")
 
-    edit(recording / "facts/inventory.json", misaddress)
+    edit(recording / "facts/inventory.json.gz", misaddress)
     command = [sys.executable, "-m", "pytest", "suites/addressing", f"--replay={recording}", f"--reports={folder}"]
     assert subprocess.run(command, cwd=pytestconfig.rootpath).returncode == 1
     return folder / "latest"
@@ -42,9 +43,9 @@ def run(original, tmp_path):
 
 
 def edit(path, change):
-    data = json.loads(path.read_text())
+    data = json.loads(read_bytes(path))
     change(data)
-    path.write_text(json.dumps(data))
+    write_text(path, json.dumps(data), verbatim=True)
 
 
 def contents(folder):
@@ -108,7 +109,11 @@ def test_rebuilds_identical_reports_and_keeps_exit_code(run):
         ("compliance.json", lambda path: path.write_text("{}"), "schema_version"),
         ("compliance.json", lambda path: edit(path, lambda data: data["run"].update(exit=0)), "contradict"),
         ("compliance.json", lambda path: edit(path, lambda data: data["requirements"].pop()), "counts do not match"),
-        ("facts/inventory.json", lambda path: path.write_text("{}"), "checksum mismatch for facts/inventory.json"),
+        (
+            "facts/inventory.json.gz",
+            lambda path: path.write_text("{}"),
+            "checksum mismatch for facts/inventory.json.gz",
+        ),
         ("compliance.json", lambda path: edit(path, make_green), "checksum mismatch for compliance.json"),
         ("SHA256SUMS", lambda path: path.unlink(), "SHA256SUMS: No such file"),
         ("allure", lambda path: path.symlink_to("facts"), "allure is a symbolic link"),

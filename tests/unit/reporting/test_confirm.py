@@ -15,7 +15,7 @@ from meshproof.storage.facts import read_facts
 from tests.unit.reporting.html_samples import RECORDINGS
 
 CALICO, CILIUM = (
-    (read_facts(folder / "fleet.json", Fleet), read_facts(folder / "facts/inventory.json", Inventory))
+    (read_facts(folder / "fleet.json", Fleet), read_facts(folder / "facts/inventory.json.gz", Inventory))
     for folder in (RECORDINGS / "aws-calico", RECORDINGS / "azure-cilium")
 )
 

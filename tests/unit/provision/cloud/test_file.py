@@ -11,6 +11,7 @@ from meshproof.model.facts import CloudNetworks
 from meshproof.model.verdict import Outcome
 from meshproof.provision.environment.errors import EnvironmentFileError
 from meshproof.provision.environment.file import read_cloud_file
+from meshproof.storage.files import read_bytes
 from meshproof.storage.serialization import from_json
 from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
@@ -43,8 +44,9 @@ def test_detects_misconfiguration(tmp_path, old, new, requirement):
 
 
 @pytest.mark.parametrize("recording", ["aws-calico", "azure-cilium"])
-def test_recorded_facts_are_a_valid_file(recording):
-    path = ROOT / "tests" / "recordings" / recording / "facts" / "networks.json"
+def test_recorded_facts_are_a_valid_file(recording, tmp_path):
+    path = tmp_path / "networks.json"
+    path.write_bytes(read_bytes(ROOT / "tests/recordings" / recording / "facts/networks.json.gz"))
     facts = from_json(CloudNetworks, path.read_bytes())
     assert read_cloud_file(path, [network.region for network in facts.networks]) == facts
 

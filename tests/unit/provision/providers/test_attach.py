@@ -28,9 +28,9 @@ from meshproof.provision.identity import CNI_GROUPS, REMOTE_CLUSTER_PATHS
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import allow_disruption, provider_for
 from meshproof.provision.providers.lab import lab_environment
+from meshproof.storage.files import read_bytes
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
-CLOUD = Path(__file__).parents[3] / "recordings" / "aws-calico" / "facts" / "networks.json"
 
 
 class FakeApiServer:
@@ -213,7 +213,7 @@ def test_cluster_mesh_implies_federation(attach: Attach) -> None:
     assert {Capability.TUNNEL_MAP, Capability.FEDERATION} <= attach(attached("azure-cilium")).capabilities
 
 
-def test_supports_every_capability(attach: Attach, tmp_path: Path) -> None:
+def test_supports_every_capability(attach: Attach, tmp_path: Path, cloud_facts: str) -> None:
     """A lab-only capability would silently exempt real environments from the checks that need it."""
     access = {"user": "verifier", "ca_file": str(tmp_path / "ca.crt"), "password_file": str(tmp_path / "password")}
     full = attach(
@@ -221,7 +221,7 @@ def test_supports_every_capability(attach: Attach, tmp_path: Path) -> None:
         ssh={"user": "ubuntu"},
         probes={"capture": True, "workload_access": "listen"},
         database={"access": access},
-        underlay={"cloud_facts": str(CLOUD)},
+        underlay={"cloud_facts": cloud_facts},
     )
     available = allow_disruption(full, "prod").effective_capabilities | attach(attached("azure-cilium")).capabilities
     available |= attach(cni={"kind": "native"}).capabilities
@@ -294,8 +294,15 @@ def test_allow_disruption_requires_environment_name(attach: Attach) -> None:
     assert Capability.DISRUPTION in allow_disruption(fleet, "prod").capabilities
 
 
-def test_reads_cloud_facts_file(attach: Attach) -> None:
-    networks = provider_for(ATTACHED).networks(attach(underlay={"cloud_facts": str(CLOUD)}))
+@pytest.fixture
+def cloud_facts(tmp_path: Path) -> str:
+    recorded = Path(__file__).parents[3] / "recordings/aws-calico/facts/networks.json.gz"
+    (tmp_path / "networks.json").write_bytes(read_bytes(recorded))
+    return str(tmp_path / "networks.json")
+
+
+def test_reads_cloud_facts_file(attach: Attach, cloud_facts: str) -> None:
+    networks = provider_for(ATTACHED).networks(attach(underlay={"cloud_facts": cloud_facts}))
     assert [network.region for network in networks.networks] == list(REGIONS)
     assert not networks.gaps
 
