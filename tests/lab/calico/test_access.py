@@ -7,6 +7,7 @@ import shutil
 import stat
 import subprocess
 import sys
+import sysconfig
 from base64 import urlsafe_b64decode
 from contextlib import ExitStack, closing
 from copy import deepcopy
@@ -224,6 +225,8 @@ def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
     }.items():
         shutil.copy(path, clone / "certs" / name)
     subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
+    (site,) = tmp_path.glob("venv/lib/*/site-packages")
+    (site / "dependencies.pth").write_text(sysconfig.get_path("purelib"))  # test_wheel.py checks that they suffice
     variables = os.environ | {
         "PATH": f"{tmp_path / 'venv/bin'}{os.pathsep}{os.environ['PATH']}",
         "KUBECONFIG": str(lab.folder.admin_kubeconfig),
