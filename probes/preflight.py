@@ -192,13 +192,8 @@ def denied_permissions(cluster: Cluster, rules: Iterable[RbacRule]) -> list[Rbac
 
 def _allowed(cluster: Cluster, rule: RbacRule) -> bool:
     resource, _, subresource = rule.resource.partition("/")
-    attributes = {"verb": rule.verb, "group": rule.group, "resource": resource}
-    if subresource:
-        attributes["subresource"] = subresource
-    if rule.name:
-        attributes["name"] = rule.name
-    if rule.namespace:
-        attributes["namespace"] = rule.namespace
+    values = {"resource": resource, "subresource": subresource, "name": rule.name, "namespace": rule.namespace}
+    attributes = {"verb": rule.verb, "group": rule.group} | {key: value for key, value in values.items() if value}
     body = {
         "apiVersion": "authorization.k8s.io/v1",
         "kind": "SelfSubjectAccessReview",

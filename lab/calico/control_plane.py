@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from meshproof.lab.calico.rbac import READ, role_with_binding, rule
 from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, deployment, host_path
+from meshproof.lab.cluster.rbac import READ, role_with_binding, rule
 from meshproof.lab.kube.objects import KubeObject, Resource
 from meshproof.lab.topology import LabRegion
 

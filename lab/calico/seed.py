@@ -11,11 +11,10 @@ from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
 from meshproof.lab.calico import control_plane
-from meshproof.lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET
+from meshproof.lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET, BGP_SECRET_NAMESPACE
 from meshproof.lab.calico.control_plane import OPERATOR_GROUP
 from meshproof.lab.calico.policy import seed as policy
 from meshproof.lab.calico.policy.schemas import schema_of
-from meshproof.lab.calico.rbac import bgp_password_rbac
 from meshproof.lab.calico.resources import (
     ADDRESS_ANNOTATION,
     GROUP,
@@ -32,6 +31,7 @@ from meshproof.lab.cluster.manifests import (
     daemon_set,
     host_path,
 )
+from meshproof.lab.cluster.rbac import READ, role_with_binding, rule
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model.plan import REFLECTOR_LABEL
@@ -108,7 +108,12 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     plan = region.plan
     return [
         *(_node(topology, node) for node in region.nodes),
-        *bgp_password_rbac(),
+        *role_with_binding(
+            "bgp-passwords",
+            ("calico-system", "calico-node"),
+            [rule("", ["secrets"], READ, [BGP_SECRET])],
+            namespace=BGP_SECRET_NAMESPACE,
+        ),
         *control_plane.objects(region, CALICO_VERSION),
         _cluster_information(topology, region),
         _bgp_configuration(region),

@@ -1,16 +1,14 @@
-"""RBAC objects of a lab cluster: for the CNI's stand-in and for the verifier."""
+"""Build the RBAC roles and bindings of the lab's stand-ins."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from meshproof.lab.kube.objects import KubeObject
-from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Cni, Plan
-from meshproof.probes.runtime.rbac import probe_namespace, rbac_objects
+from meshproof.model.plan import Cni
 
 _RBAC = "rbac.authorization.k8s.io"
-_READ = ("get", "list", "watch")
+READ = ("get", "list", "watch")
 _WRITE = ("create", "delete", "patch", "update")
 _CALICO = "crd.projectcalico.org"
 _CILIUM = "cilium.io"
@@ -20,65 +18,66 @@ _Rule = tuple[str, Sequence[str], Sequence[str]]
 _MESH_ROLES: dict[Cni, dict[str, tuple[_Rule, ...]]] = {
     Cni.CALICO_BGP: {
         "calico-node": (
-            ("", ("nodes", "pods", "namespaces", "services", "serviceaccounts"), _READ),
+            ("", ("nodes", "pods", "namespaces", "services", "serviceaccounts"), READ),
             ("", ("pods/status", "nodes/status"), ("patch",)),
-            ("networking.k8s.io", ("networkpolicies",), _READ),
-            (_CALICO, ("*",), (*_READ, *_WRITE)),
+            ("networking.k8s.io", ("networkpolicies",), READ),
+            (_CALICO, ("*",), (*READ, *_WRITE)),
         ),
     },
     Cni.CILIUM_CLUSTERMESH: {
         # One process simulates the agents and clustermesh-apiserver, so it needs the permissions of both.
         "cilium": (
-            ("", ("nodes", "pods", "namespaces", "services", "configmaps", "secrets"), _READ),
+            ("", ("nodes", "pods", "namespaces", "services", "configmaps", "secrets"), READ),
             ("", ("nodes/status",), ("patch",)),
-            ("discovery.k8s.io", ("endpointslices",), _READ),
-            ("networking.k8s.io", ("networkpolicies",), _READ),
-            (_CILIUM, ("*",), (*_READ, *_WRITE)),
+            ("discovery.k8s.io", ("endpointslices",), READ),
+            ("networking.k8s.io", ("networkpolicies",), READ),
+            (_CILIUM, ("*",), (*READ, *_WRITE)),
         ),
         "cilium-operator": (
-            ("", ("configmaps",), _READ),
-            (_CILIUM, ("ciliumnodes", "ciliumnodes/status"), (*_READ, *_WRITE)),
+            ("", ("configmaps",), READ),
+            (_CILIUM, ("ciliumnodes", "ciliumnodes/status"), (*READ, *_WRITE)),
         ),
     },
 }
 
-_SUBJECTS: dict[str, KubeObject] = {
-    "calico-node": {"kind": "ServiceAccount", "name": "calico-node", "namespace": "calico-system"},
-    "cilium": {"kind": "ServiceAccount", "name": "cilium", "namespace": "kube-system"},
-    "cilium-operator": {"kind": "ServiceAccount", "name": "cilium-operator", "namespace": "kube-system"},
-}
+
+def rule(group: str, resources: Sequence[str], verbs: Sequence[str], names: Sequence[str] = ()) -> KubeObject:
+    """Return an RBAC PolicyRule, restricted to the `resourceNames` in `names` if there are any."""
+    base: KubeObject = {"apiGroups": [group], "resources": list(resources), "verbs": list(verbs)}
+    return base | ({"resourceNames": list(names)} if names else {})
+
+
+def role_with_binding(
+    name: str,
+    account: tuple[str, str],
+    rules: Sequence[KubeObject],
+    *,
+    namespace: str | None = None,
+) -> list[KubeObject]:
+    """Return a Role and RoleBinding, or a ClusterRole and ClusterRoleBinding if `namespace` is None.
+
+    Both objects are called `name`. `account` is the (namespace, name) of the ServiceAccount.
+    """
+    prefix = "" if namespace else "Cluster"
+    metadata = {"name": name} | ({"namespace": namespace} if namespace else {})
+    account_namespace, account_name = account
+    return [
+        {"apiVersion": f"{_RBAC}/v1", "kind": f"{prefix}Role", "metadata": metadata, "rules": list(rules)},
+        {
+            "apiVersion": f"{_RBAC}/v1",
+            "kind": f"{prefix}RoleBinding",
+            "metadata": dict(metadata),
+            "roleRef": {"apiGroup": _RBAC, "kind": f"{prefix}Role", "name": name},
+            "subjects": [{"kind": "ServiceAccount", "name": account_name, "namespace": account_namespace}],
+        },
+    ]
 
 
 def mesh_roles(cni: Cni) -> list[KubeObject]:
     """Return a ClusterRole and ClusterRoleBinding for each component of a simulated CNI."""
-    return [each for name, rules in _MESH_ROLES[cni].items() for each in (_cluster_role(name, rules), _binding(name))]
-
-
-def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
-    """Return the output of `meshproof rbac` with every capability enabled."""
-    from meshproof.probes.preflight import roles  # the stand-ins import this module, and need no observers
-
-    fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
-    return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region))]
-
-
-def _cluster_role(name: str, rules: Sequence[_Rule]) -> KubeObject:
-    return {
-        "apiVersion": f"{_RBAC}/v1",
-        "kind": "ClusterRole",
-        "metadata": {"name": name},
-        "rules": [
-            {"apiGroups": [group], "resources": list(resources), "verbs": list(verbs)}
-            for group, resources, verbs in rules
-        ],
-    }
-
-
-def _binding(name: str) -> KubeObject:
-    return {
-        "apiVersion": f"{_RBAC}/v1",
-        "kind": "ClusterRoleBinding",
-        "metadata": {"name": name},
-        "roleRef": {"apiGroup": _RBAC, "kind": "ClusterRole", "name": name},
-        "subjects": [_SUBJECTS[name]],
-    }
+    namespace = "calico-system" if cni is Cni.CALICO_BGP else "kube-system"
+    return [
+        each
+        for name, rules in _MESH_ROLES[cni].items()
+        for each in role_with_binding(name, (namespace, name), [rule(*values) for values in rules])
+    ]

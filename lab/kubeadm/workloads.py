@@ -12,7 +12,7 @@ from pathlib import Path
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab import database
-from meshproof.lab.cluster import dns, rbac
+from meshproof.lab.cluster import dns
 from meshproof.lab.cluster.manifests import (
     local_volume,
     namespace,
@@ -45,6 +45,8 @@ def install(folder: LabFolder) -> None:
 
 def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject]) -> list[KubeObject]:
     """Return the region's objects in creation order."""
+    from meshproof.lab.cluster.verifier import verifier_roles  # slow to import, which would delay the nodes
+
     plan = database_of(topology.plan)
     db_ns = plan.namespace(region.name)
     samples = [(node, number + 1) for node in region.nodes for number in range(topology.pods_per_node)]
@@ -62,7 +64,7 @@ def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject])
             else database.objects(topology, region, plan)
         ),
         *(sample_pod(node, number) for node, number in samples),
-        *rbac.verifier_roles(topology.plan, region.name),
+        *verifier_roles(topology.plan, region.name),
         *(remote_pods.policies(topology.plan, region.plan) if topology.cni is Cni.NATIVE else ()),
     ]
     return list(operator.convert(items, plan, region.name)) if plan.operator else items

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from enum import Enum, auto
-from functools import cache, partial
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from importlib import import_module
 from pathlib import Path
@@ -68,7 +68,7 @@ def observer(
     cross_region: bool = False,
     needs_database: bool = False,
     needs: Iterable[str] = ("probe-pods",),
-    rbac: Iterable[RbacRule] | Callable[[RbacScope], Iterable[RbacRule]] = (),
+    rbac: Sequence[RbacRule] | Callable[[RbacScope], Iterable[RbacRule]] = (),
 ) -> Callable[[ObserverT], ObserverT]:
     """Declare the function that gathers a fact family, in probes/observers/ or in a suite's observers.py.
 
@@ -96,16 +96,12 @@ def observer(
             raise ValueError(f"{name} is the name of a fixture, or cannot be one")
         if (kind := get_type_hints(function).get("return")) is None:
             raise ValueError(f"{function.__name__} needs a return annotation: the type of its facts")
-        rules = rbac if callable(rbac) else partial(_constant, tuple(rbac))
+        rules = rbac if callable(rbac) else lambda _scope: rbac
         capabilities = frozenset(map(Capability, needs))
         _declared[name] = Family(function, kind, phase, tuple(after), cross_region, needs_database, capabilities, rules)
         return function
 
     return declare
-
-
-def _constant(rules: tuple[RbacRule, ...], _scope: RbacScope) -> tuple[RbacRule, ...]:
-    return rules
 
 
 def families() -> Mapping[str, Family]:

@@ -7,22 +7,11 @@ from dataclasses import dataclass
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Cni, DnsPlan, Plan
+from meshproof.model.plan import Cni, Plan
 from meshproof.probes.runtime.workloads import client_namespace
 
 CALICO_GROUPS = ("crd.projectcalico.org", "projectcalico.org")
 """Calico's objects are read in whichever of the two groups the cluster serves."""
-
-CALICO_POLICY_RESOURCES = (
-    "globalnetworkpolicies",
-    "globalnetworksets",
-    "hostendpoints",
-    "networkpolicies",
-    "networksets",
-    "stagedglobalnetworkpolicies",
-    "stagednetworkpolicies",
-    "tiers",
-)
 
 CALICO_NAMESPACES = ("calico-system", "kube-system")
 """The namespace of calico-node in an operator installation and in a manifest installation."""
@@ -39,7 +28,6 @@ TIGERA_OPERATOR = ("tigera-operator", "tigera-operator")
 RBAC_GROUP = "rbac.authorization.k8s.io"
 
 CILIUM_GROUP = "cilium.io"
-CILIUM_POLICY_RESOURCES = ("ciliumcidrgroups", "ciliumclusterwidenetworkpolicies", "ciliumnetworkpolicies")
 CILIUM_NAMESPACE = "kube-system"
 CILIUM_CONFIG = "cilium-config"
 CILIUM_DAEMON_SET = "cilium"
@@ -49,14 +37,6 @@ CNI_GROUPS = {Cni.CALICO_BGP: CALICO_GROUPS, Cni.CILIUM_CLUSTERMESH: (CILIUM_GRO
 
 CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
 """The Deployment that connects a cluster's CNI control plane to the mesh."""
-
-BUILT_IN_POLICIES = (
-    ("networking.k8s.io", "networkpolicies"),
-    ("policy.networking.k8s.io", "clusternetworkpolicies"),
-    ("policy.networking.k8s.io", "adminnetworkpolicies"),
-    ("policy.networking.k8s.io", "baselineadminnetworkpolicies"),
-)
-"""The Kubernetes policy resources. All but the first are CRDs, which a cluster may lack."""
 
 OTHER_POLICIES = (
     ("crd.antrea.io/v1beta1", "clusternetworkpolicies", "ClusterNetworkPolicy"),
@@ -175,23 +155,56 @@ def run_roles(scope: RbacScope) -> Iterator[FeatureRole]:
 
 
 def _disruption_roles(scope: RbacScope) -> Iterator[FeatureRole]:
-    fleet = scope.fleet
-    rules = disruption_rules(scope.cni, scope.cni_namespace) + dns_disruption_rules(fleet.plan.dns)
-    if scope.has(Capability.DATABASE_PODS):
-        rules += database_disruption_rules(scope.database_namespace)
-        if operator := database_of(fleet.plan).operator_in(scope.region):
-            rules += operator_rules(*operator)
+    fleet, namespace = scope.fleet, scope.fleet.probe_namespace
+    rules = tuple(_workload_outage_rules(scope))
     yield FeatureRole("disruptor", rules)
-    yield FeatureRole("drain-disruptor", drain_rules(fleet.probe_namespace))
-    if scope.policy_namespace:
-        yield FeatureRole("temporary-policy", policy_disruption_rules(scope.policy_namespace))
-    if fleet.partition_image:
-        yield FeatureRole("partition", partition_rules(fleet.probe_namespace))
-    if fleet.outage_timer:
-        yield FeatureRole("outage-timer", timer_rules(fleet.probe_namespace))
+    yield FeatureRole("drain-disruptor", drain_rules(namespace))
+    if tests := scope.policy_namespace:
+        purpose = "for a temporary policy that selects one test pod"
         yield FeatureRole(
-            "scale-back", tuple(rule for rule in rules if rule.resource.endswith("/scale")), TIMER_ACCOUNT
+            "temporary-policy", _allow("create delete", "networking.k8s.io", "networkpolicies", tests, purpose)
         )
+    if fleet.partition_image:
+        purpose = "to partition a region (outages.partition_image)"
+        jobs = _allow("create delete list patch", "batch", "jobs", namespace, purpose)
+        yield FeatureRole("partition", (*jobs, RbacRule("create", "apps", "daemonsets", namespace, purpose)))
+    if fleet.outage_timer:
+        purpose = "for the Job that scales a workload back if the runner is lost (outages.timer)"
+        jobs = _allow("create delete list", "batch", "jobs", namespace, purpose)
+        account = RbacRule("get", "", "serviceaccounts", namespace, purpose, TIMER_ACCOUNT)
+        yield FeatureRole("outage-timer", (*jobs, account))
+        yield FeatureRole("scale-back", tuple(r for r in rules if r.resource.endswith("/scale")), TIMER_ACCOUNT)
+
+
+def _workload_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    """Yield the permissions to restart and scale DNS, the CNI, the database, and operators that would undo that."""
+    dns = scope.fleet.plan.dns
+    deployments = [(dns.namespace, dns.deployment)]
+    yield RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server")
+    if scope.cni is not Cni.NATIVE:
+        yield from _allow("delete watch", "", "pods", scope.cni_namespace, "to restart the routing agent of a node")
+        deployments.append((scope.cni_namespace, CONTROL_PLANES[scope.cni]))
+    if (scope.cni, scope.cni_namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]):
+        deployments.append(TIGERA_OPERATOR)
+    if scope.has(Capability.DATABASE_PODS):
+        namespace = scope.database_namespace
+        yield from _allow("delete watch", "", "pods", namespace, "to recreate a database pod")
+        yield RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover")
+        yield RbacRule("list", "apps", "statefulsets", namespace, "to detect an operator")
+        yield from _allow("get update", "apps", "statefulsets/scale", namespace, "to stop a region's database")
+        if operator := database_of(scope.fleet.plan).operator_in(scope.region):
+            deployments.append(operator)
+    for namespace, name in deployments:
+        yield from _allow("get update", "apps", "deployments/scale", namespace, f"to stop {name} for an outage", name)
+
+
+def drain_rules(namespace: str, node: str | None = None) -> tuple[RbacRule, ...]:
+    """Return the permissions to cordon a node (any, if None) and to evict the probe pods in `namespace`."""
+    return (
+        # RBAC has no narrower permission for cordoning, but a role can restrict it to named nodes.
+        RbacRule("patch", "", "nodes", None, "to cordon a node temporarily", node, optional=True),
+        RbacRule("create", "", "pods/eviction", namespace, "to evict a probe pod from a node", optional=True),
+    )
 
 
 def agent_exec_rules(scope: RbacScope) -> tuple[RbacRule, ...]:
@@ -206,44 +219,6 @@ def database_exec_rules(scope: RbacScope) -> tuple[RbacRule, ...]:
     return _exec_rules(scope.database_namespace, "to inspect the database's pods from inside") if allowed else ()
 
 
-def dns_disruption_rules(dns: DnsPlan) -> tuple[RbacRule, ...]:
-    """Return the permissions to restart and scale CoreDNS."""
-    purpose = "to scale CoreDNS to zero temporarily (--allow-disruption)"
-    return (
-        RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server (--allow-disruption)"),
-        *(
-            RbacRule(verb, "apps", "deployments/scale", dns.namespace, purpose, dns.deployment)
-            for verb in ("get", "update")
-        ),
-    )
-
-
-def database_disruption_rules(namespace: str) -> tuple[RbacRule, ...]:
-    """Return the permissions to restart and scale the database."""
-    scale = "to scale a region's database to zero and back (--allow-disruption)"
-    return (
-        RbacRule("delete", "", "pods", namespace, "to recreate a database pod (--allow-disruption)"),
-        RbacRule("watch", "", "pods", namespace, "to observe database pod termination (--allow-disruption)"),
-        RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover (--allow-disruption)"),
-        *(RbacRule(verb, "apps", "statefulsets/scale", namespace, scale) for verb in ("get", "update")),
-        RbacRule("list", "apps", "statefulsets", namespace, "to detect an operator (--allow-disruption)"),
-    )
-
-
-def operator_rules(namespace: str, name: str) -> tuple[RbacRule, ...]:
-    """Return the permissions to scale an operator's Deployment: `database.operator`, or the Tigera operator."""
-    purpose = "to pause an operator that would undo an outage (--allow-disruption)"
-    return tuple(RbacRule(verb, "apps", "deployments/scale", namespace, purpose, name) for verb in ("get", "update"))
-
-
-def policy_disruption_rules(namespace: str) -> tuple[RbacRule, ...]:
-    """Return the permissions for a temporary policy. It cannot affect pods outside its namespace."""
-    purpose = "for a temporary policy that selects one test pod (--allow-disruption)"
-    return tuple(
-        RbacRule(verb, "networking.k8s.io", "networkpolicies", namespace, purpose) for verb in ("create", "delete")
-    )
-
-
 def selector_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to find objects that would select a test pod."""
     purpose = "to make sure that nothing selects a test pod by its labels"
@@ -252,63 +227,16 @@ def selector_rules(namespace: str) -> tuple[RbacRule, ...]:
 
 def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to manage probe pods and exec into them. `BASE_RULES` has `list`."""
-    pods = tuple(
-        RbacRule(verb, "", "pods", namespace, "to start, watch and remove probe pods")
-        for verb in ("create", "delete", "get", "watch")
-    )
+    pods = _allow("create delete get watch", "", "pods", namespace, "to start, watch and remove probe pods")
     return pods + _exec_rules(namespace, "to run the agent in a probe pod")
-
-
-def disruption_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
-    """Return the permissions to restart the CNI's agents and scale its control plane."""
-    if cni is Cni.NATIVE:
-        return ()
-    purpose = "to scale the mesh control plane to zero temporarily (--allow-disruption)"
-    return (
-        RbacRule("delete", "", "pods", namespace, "to restart the routing agent of a node (--allow-disruption)"),
-        RbacRule("watch", "", "pods", namespace, "to observe the routing agent's termination (--allow-disruption)"),
-        *(
-            RbacRule(verb, "apps", "deployments/scale", namespace, purpose, CONTROL_PLANES[cni])
-            for verb in ("get", "update")
-        ),
-        *(operator_rules(*TIGERA_OPERATOR) if (cni, namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]) else ()),
-    )
-
-
-def timer_rules(namespace: str) -> tuple[RbacRule, ...]:
-    """Return the permissions for `outages.timer` in the probe namespace."""
-    purpose = "for the Job that scales a workload back if the runner is lost (outages.timer)"
-    return (
-        *(RbacRule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list")),
-        RbacRule("get", "", "serviceaccounts", namespace, purpose, TIMER_ACCOUNT),
-    )
-
-
-def partition_rules(namespace: str) -> tuple[RbacRule, ...]:
-    """Return the permissions for `outages.partition_image` in the probe namespace."""
-    purpose = "to partition a region (outages.partition_image)"
-    return (
-        *(RbacRule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list", "patch")),
-        RbacRule("create", "apps", "daemonsets", namespace, purpose),
-    )
-
-
-def drain_rules(namespace: str, node: str | None = None) -> tuple[RbacRule, ...]:
-    """Return the permissions to cordon a node (any, if None) and to evict the probe pods in `namespace`."""
-    return (
-        # RBAC has no narrower permission for cordoning, but a role can restrict it to named nodes.
-        RbacRule("patch", "", "nodes", None, "to cordon a node temporarily (--allow-disruption)", node, optional=True),
-        RbacRule(
-            "create",
-            "",
-            "pods/eviction",
-            namespace,
-            "to evict a probe pod from a node (--allow-disruption)",
-            optional=True,
-        ),
-    )
 
 
 def _exec_rules(namespace: str, purpose: str) -> tuple[RbacRule, ...]:
     # Servers before 1.35 check "get" for a WebSocket exec, later ones check "create".
-    return tuple(RbacRule(verb, "", "pods/exec", namespace, purpose) for verb in ("get", "create"))
+    return _allow("get create", "", "pods/exec", namespace, purpose)
+
+
+def _allow(
+    verbs: str, group: str, resource: str, namespace: str, purpose: str, name: str | None = None
+) -> tuple[RbacRule, ...]:
+    return tuple(RbacRule(verb, group, resource, namespace, purpose, name) for verb in verbs.split())

@@ -15,6 +15,7 @@ from meshproof.lab.access import ROUTER, LabAccess
 from meshproof.lab.access import environment as host_environment
 from meshproof.lab.calico.authentication import supports_tcp_md5
 from meshproof.lab.cluster.profiles import Profile, profile_of
+from meshproof.lab.cluster.verifier import grant_added_suites
 from meshproof.lab.database import standin
 from meshproof.lab.database.certificates import database_access
 from meshproof.lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch, select_cni
@@ -65,6 +66,7 @@ class LabProvider:
             else self._launch(environment, settings, folder, progress, needs)
         )
         topology = LabAccess(lab).topology
+        grant_added_suites(topology.plan, lab.folder.admin_kubeconfig)
         profile = profile_of(topology)
         access = database_access(lab.folder.pki) if topology.database else None
         return Fleet(

@@ -20,12 +20,6 @@ from meshproof.provision.providers.attach import cluster_handles, planned_fleet
 _NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
 
 
-def _namespace(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
-    if value is not None and not re.fullmatch(_NAMESPACE, value):
-        raise click.BadParameter(f"{value!r} is not a namespace name; expected a DNS label, such as kube-system")
-    return value
-
-
 def _account(_context: click.Context, _parameter: click.Parameter, value: str | None) -> tuple[str, str] | None:
     if value is None:
         return None
@@ -39,12 +33,6 @@ def _account(_context: click.Context, _parameter: click.Parameter, value: str | 
 @click.option("--apply", is_flag=True, help="Apply it to the clusters, and revoke the roles that it no longer has.")
 @click.option("--region", metavar="NAME", help="Only this cluster. Needed to print a manifest that differs by region.")
 @click.option("--disruption", is_flag=True, help="Use the tier disruption, which `run --allow-disruption` needs.")
-@click.option(
-    "--cni-namespace",
-    metavar="NAME",
-    callback=_namespace,
-    help="Where the CNI's agents run; overrides cni.namespace. Calico from manifests uses kube-system.",
-)
 @click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
 @click.option("--no-admission-policy", is_flag=True, help="Omit the policy that admits only the probe pods.")
 @click.option(
@@ -59,7 +47,6 @@ def rbac(
     apply: bool,
     region: str | None,
     disruption: bool,
-    cni_namespace: str | None,
     no_namespace: bool,
     no_admission_policy: bool,
     serviceaccount: tuple[str, str] | None,
@@ -78,7 +65,7 @@ def rbac(
     if not handles:
         raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
 
-    def objects(region: str, agents: str | None) -> list[KubeObject]:
+    def objects(region: str, agents: str | None = None) -> list[KubeObject]:
         granted = roles(fleet, region, agents)
         return [
             *(() if no_namespace else [manifest.probe_namespace(fleet)]),
@@ -88,7 +75,7 @@ def rbac(
 
     warning = list(_warning(fleet.tier, restricted=not no_admission_policy))
     if not apply:
-        first, *others = (objects(each.region, cni_namespace) for each in handles)
+        first, *others = (objects(each.region) for each in handles)
         if any(each != first for each in others):
             raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
         click.echo("\n".join(f"# {line}" for line in warning))
@@ -104,7 +91,7 @@ def rbac(
                     expected="Kubernetes 1.30 or later",
                     remedy="pass --no-admission-policy",
                 )
-            agents = cni_namespace or fleet.plan.cni_namespace or agents_namespace(cluster, fleet.plan.cni)
+            agents = fleet.plan.cni_namespace or agents_namespace(cluster, fleet.plan.cni)
             deleted = manifest.apply(cluster, fleet.probe_namespace, applied := objects(handle.region, agents))
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
 

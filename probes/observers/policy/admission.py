@@ -13,31 +13,18 @@ from typing import Any
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError
 from meshproof.model.facts import Admission, Gap, Policies, PolicyObject
+from meshproof.probes.observers.policy.kinds import RESUBMITTED
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import OTHER_POLICIES
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
-_RESOURCES = {
-    "NetworkPolicy": "networkpolicies",
-    "ClusterNetworkPolicy": "clusternetworkpolicies",
-    "AdminNetworkPolicy": "adminnetworkpolicies",
-    "BaselineAdminNetworkPolicy": "baselineadminnetworkpolicies",
-    "GlobalNetworkPolicy": "globalnetworkpolicies",
-    "GlobalNetworkSet": "globalnetworksets",
-    "StagedGlobalNetworkPolicy": "stagedglobalnetworkpolicies",
-    "StagedNetworkPolicy": "stagednetworkpolicies",
-    "CiliumNetworkPolicy": "ciliumnetworkpolicies",
-    "CiliumClusterwideNetworkPolicy": "ciliumclusterwidenetworkpolicies",
-}
-"""Resource names by kind. Staged policies are included because they will be enforced later."""
-
 _VALIDATION_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY})
 
 
 def dry_run_policies(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
     """Dry-run each policy in its cluster. An error other than a validation failure becomes a gap."""
     unmodelled = {version for version, *_ in OTHER_POLICIES}
-    submitted = [policy for policy in objects if policy.kind in _RESOURCES and policy.api_version not in unmodelled]
+    submitted = [policy for policy in objects if policy.kind in RESUBMITTED and policy.api_version not in unmodelled]
     results = mesh.each(submitted, lambda policy: policy.region, _dry_run)
     gaps = {}
     admissions = []
@@ -57,7 +44,7 @@ def dry_run_policies(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
 def policy_path(policy: PolicyObject) -> str:
     """Return the object's API path."""
     namespace = f"/namespaces/{policy.namespace}" if policy.namespace else ""
-    return f"/apis/{policy.api_version}{namespace}/{_RESOURCES[policy.kind]}/{policy.name}"
+    return f"/apis/{policy.api_version}{namespace}/{RESUBMITTED[policy.kind]}/{policy.name}"
 
 
 def _dry_run(cluster: Cluster, policy: PolicyObject) -> Admission:

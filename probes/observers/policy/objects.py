@@ -39,8 +39,8 @@ from meshproof.model.plan import Cni, DatabasePlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
 from meshproof.probes.observers.observer import Phase, merge_facts, observer
 from meshproof.probes.observers.policy.admission import dry_run_policies
+from meshproof.probes.observers.policy.kinds import BUILT_IN_KINDS, CALICO_KINDS, CILIUM_KINDS, policy_rules
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
-from meshproof.probes.observers.policy.rbac import policy_rules
 from meshproof.probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from meshproof.probes.observers.policy.removal import is_temporary
 from meshproof.probes.runtime.calico_api import VERSIONS, calico_group, calico_objects, served_groups
@@ -48,28 +48,6 @@ from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
 from meshproof.probes.runtime.probe_pods import ProbeSet
-
-BUILT_IN_KINDS = (
-    ("networking.k8s.io/v1", "networkpolicies", "NetworkPolicy"),
-    ("policy.networking.k8s.io/v1alpha2", "clusternetworkpolicies", "ClusterNetworkPolicy"),
-    ("policy.networking.k8s.io/v1alpha1", "adminnetworkpolicies", "AdminNetworkPolicy"),
-    ("policy.networking.k8s.io/v1alpha1", "baselineadminnetworkpolicies", "BaselineAdminNetworkPolicy"),
-)
-CALICO_KINDS = {
-    "globalnetworkpolicies": "GlobalNetworkPolicy",
-    "networkpolicies": "NetworkPolicy",
-    "stagedglobalnetworkpolicies": "StagedGlobalNetworkPolicy",
-    "stagednetworkpolicies": "StagedNetworkPolicy",
-    "tiers": "Tier",
-    "globalnetworksets": "GlobalNetworkSet",
-    "networksets": "NetworkSet",
-    "hostendpoints": "HostEndpoint",
-}
-CILIUM_KINDS = {
-    "ciliumnetworkpolicies": "CiliumNetworkPolicy",
-    "ciliumclusterwidenetworkpolicies": "CiliumClusterwideNetworkPolicy",
-    "ciliumcidrgroups": "CiliumCIDRGroup",
-}
 
 _NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/network-status"
 _TERMINAL_PHASES = ("Succeeded", "Failed")

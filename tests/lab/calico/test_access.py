@@ -21,7 +21,7 @@ from meshproof.cli.main import main
 from meshproof.gathering.dry_run import planned_pods
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.lab.cluster.rbac import verifier_roles
+from meshproof.lab.cluster.verifier import verifier_roles
 from meshproof.model.fleet import ClusterHandle
 from meshproof.probes.runtime import rbac
 from meshproof.provision.environment.file import load_environment
@@ -247,3 +247,14 @@ def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
     assert {verdicts[each] for each in ("NET-ROUTE-008", "DB-FORM-001", "DB-SURV-001")} == {"met"}
     users = {each["user"] for each in json.loads((report / "fleet.json").read_text())["identities"]}
     assert users == {"system:serviceaccount:meshproof:verifier"}
+
+
+@pytest.mark.slow
+def test_a_lab_grants_the_rules_of_an_added_suite(fleet, admins, lab, meshproof):
+    try:
+        assert meshproof("doctor", str(lab.folder.environment), "--suite", "examples/team-suite").returncode != 4
+        role = admins[EAST].get("/apis/rbac.authorization.k8s.io/v1/clusterroles/meshproof-observe-storage-classes")
+    finally:
+        for region, cluster in admins.items():
+            rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
+    assert role["rules"][0]["resources"] == ["storageclasses"]

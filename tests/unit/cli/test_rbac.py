@@ -119,10 +119,9 @@ def test_a_region_is_required_only_if_the_manifests_differ(capsys):
 
 
 @pytest.mark.parametrize("name", ["", "Kube_System", "a/b", "-a", "a\n", "a" * 64])
-@pytest.mark.parametrize("option", ["--cni-namespace={}", "--serviceaccount={}:runner"])
-def test_rejects_an_invalid_namespace(option, name, capsys):
-    assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), option.format(name)]) == 4
-    assert option.partition("=")[0] in capsys.readouterr().err
+def test_rejects_an_invalid_namespace(name, capsys):
+    assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), f"--serviceaccount={name}:runner"]) == 4
+    assert "--serviceaccount" in capsys.readouterr().err
 
 
 def test_rule_formatting():

@@ -1,0 +1,24 @@
+"""The roles of the verifier's ServiceAccount in a lab."""
+
+from pathlib import Path
+
+from meshproof.lab.kube.objects import KubeObject
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
+from meshproof.model.plan import Plan
+from meshproof.model.suites import added_suites
+from meshproof.probes.preflight import roles
+from meshproof.probes.runtime.rbac import apply, probe_namespace, rbac_objects
+from meshproof.provision.connection import connected
+
+
+def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
+    """Return the output of `meshproof rbac` with every capability enabled."""
+    fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
+    return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region))]
+
+
+def grant_added_suites(plan: Plan, admin_kubeconfig: Path) -> None:
+    """Give the verifier of a running lab the roles of observers that `--suite` adds. Raises ProvisionError."""
+    for region in plan.regions if added_suites() else ():
+        with connected(ClusterHandle(region.name, str(admin_kubeconfig), region.name)) as cluster:
+            apply(cluster, Fleet.probe_namespace, verifier_roles(plan, region.name))
