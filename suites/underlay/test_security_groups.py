@@ -6,6 +6,7 @@ These judges cover every address and port. They complement the probes judged in 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from ipaddress import IPv4Network
 
 from meshproof import Finding, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
@@ -79,7 +80,10 @@ def test_security_groups_allow_required_ports(
     if port_plan.connections and not required and not gaps:
         reason = "needs a NodePort: the Service has only load balancers"
         return not_tested(f"security groups allow {traffic}", reason, opt_in=True)
-    return _judge_ingress(plan, node_networks, required, traffic, gaps)
+    verdict = _judge_ingress(plan, node_networks, required, traffic, gaps)
+    if any(each.via_load_balancer for each in port_plan.connections):
+        return replace(verdict, warnings=(*verdict.warnings, "the nodes' security groups do not cover load balancers"))
+    return verdict
 
 
 @requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True)

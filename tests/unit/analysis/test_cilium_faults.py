@@ -408,7 +408,7 @@ CONTROL_PLANE = [
             where(seen_from=NORTH),
         ),
         ("MESH-CP-006",),
-        ("northeurope: configuration for crdb-cilium-eastus", "bad0bad0bad0bad0…", "its own CA"),
+        ("northeurope -> datastore of eastus", "issued by CN=Cilium CA", "does not trust the issuing CA"),
     ),
     FaultCase(
         "configuration for a misspelled cluster",

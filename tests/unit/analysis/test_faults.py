@@ -83,7 +83,7 @@ ADDRESSING = [
             AddressPool(EAST, "greedy", network("192.168.64.0/19"), False, False, "vxlan", "always", 26),
         ),
         ("NET-ADDR-005",),
-        ("greedy", "us-east-2", "192.168.64.0/18 and 192.168.64.0/19 overlap"),
+        ("us-east-2", "192.168.64.0/18 (pool default-ipv4-ippool) and 192.168.64.0/19 (pool greedy) overlap"),
     ),
     FaultCase(
         "service CIDR advertised twice",
@@ -626,7 +626,7 @@ PODS = [
         "one direction between regions dropped",
         lambda w: fail_probes(w, on_pods(lambda s, t, p: s.region == EAST and t.region == OHIO)),
         ("NET-POD-002",),
-        ("all 4 pods of us-east-1 -> all 4 pods of us-east-2", "16 x no answer", "the reverse direction works"),
+        ("all 4 pods of us-east-1 -> all 4 pods of us-east-2", "48 x no answer", "the reverse direction works"),
     ),
     FaultCase(
         "region cut off",

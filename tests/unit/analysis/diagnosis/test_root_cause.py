@@ -80,8 +80,8 @@ def test_cause_and_effect_share_region():
         violation("NET-ADDR-013", regions=east),
         violation("NET-ROUTE-005", regions=west),
         violation("NET-POD-002", regions=west | east),
-        violation("NET-POD-004", regions=west),
-        violation("NET-POD-007", regions=west),
+        violation("NET-POD-006", regions=west),
+        violation("NET-POD-008", regions=west),
     ]
     cause = find_root_cause(violations)
     assert cause is not None

@@ -43,7 +43,6 @@ from tests.unit.analysis.world import healthy_world, remove_item, where
 OPEN, REFUSED, DROPPED = ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.DROPPED
 INCONCLUSIVE = ProbeOutcome.INCONCLUSIVE
 EAST, OHIO, WEST = "us-east-1", "us-east-2", "us-west-1"
-GIB = 1 << 30
 
 
 @dataclass(frozen=True)
@@ -75,8 +74,6 @@ def healthy_case(cni=Cni.CALICO_BGP):
         lambda node: replace(
             node,
             labels=(*node.labels, *([(CONTROL_PLANE, "")] if node.name.endswith("-1") else [])),
-            cpu=4000,
-            memory=8 * GIB,
         ),
     )
     world = world.add(

@@ -565,7 +565,7 @@ def test_custom_rule_may_allow_inter_region_traffic() -> None:
 
 @pytest.mark.parametrize(
     ("balancers", "outcome"),
-    [((address("10.1.1.200"),), Outcome.NOT_TESTED), ((), Outcome.INCONCLUSIVE)],
+    [((address("10.1.1.200"),), Outcome.MET), ((), Outcome.INCONCLUSIVE)],
 )
 def test_node_groups_do_not_cover_load_balancers(balancers, outcome):
     world = azure()
@@ -573,4 +573,5 @@ def test_node_groups_do_not_cover_load_balancers(balancers, outcome):
         replace(service, ports=(2379,), node_ports=(), balancers=balancers) for service in world.inventory.services
     )
     world = replace(world, inventory=replace(world.inventory, services=services))
-    assert verdicts(world)["NET-UNDR-011"].outcome is outcome
+    verdict = verdicts(world)["NET-UNDR-011"]
+    assert (verdict.outcome, "do not cover load balancers" in str(verdict.warnings)) == (outcome, bool(balancers))

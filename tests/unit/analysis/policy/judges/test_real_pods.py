@@ -6,6 +6,7 @@ from itertools import permutations, product
 import pytest
 
 from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import Enforcement, Gap, PeerKind, ProbeOutcome
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.plan import CLIENT
@@ -68,7 +69,7 @@ def real_pods():
         trials += (passed(role(a, CLIENT), member(b), port), blocked(no_role(a), member(b), port))
     for region in REGIONS:
         trials += (passed(member(region), find(region, PeerKind.DNS), 53, protocol) for protocol in ("TCP", "UDP"))
-        trials.append(passed(member(region), find(region, PeerKind.MEMBER, "store"), ETCD))
+        trials.append(passed(member(region), role(region, DCS_ROLE), ETCD))
         trials.append(blocked(member(region), no_role(region), OTHER_PORT))
         trials.append(blocked(member(region), find("", PeerKind.OUTSIDE), PLAN.egress.port))
     return Enforcement(PARTICIPANTS, tuple(trials), gaps=UNUSED)
