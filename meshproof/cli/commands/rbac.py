@@ -91,7 +91,7 @@ def rbac(
                     expected="Kubernetes 1.30 or later",
                     remedy="pass --no-admission-policy",
                 )
-            agents = fleet.plan.cni_namespace or agents_namespace(cluster, fleet.plan.cni)
+            agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
             deleted = manifest.apply(cluster, fleet.probe_namespace, applied := objects(handle.region, agents))
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
 
