@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from meshproof.kube.redaction import redact
 from meshproof.model.facts import (
@@ -30,7 +30,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import RequirementResult
 from meshproof.reporting.confirm import confirm_command
-from meshproof.reporting.diagnosis import contradictions_of, root_cause_data
+from meshproof.reporting.diagnosis import contradictions_of, read_family, root_cause_data
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.loader import read_optional
 from meshproof.reporting.model import (
@@ -46,8 +46,6 @@ from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.facts import facts_file
 from meshproof.storage.manifest import Manifest, Provenance
 from meshproof.storage.run_folder import Run, count_retries
-
-F = TypeVar("F")
 
 
 @dataclass(frozen=True)
@@ -92,18 +90,18 @@ class Report:
     @cached_property
     def probe_bytes(self) -> int:
         """The traffic that counts towards the cap: see docs/reference/areas/gray-failures.md."""
-
-        def read(family: str, default: F) -> F:
-            return read_optional(facts_file(self.run.facts, family), type(default)) or default
-
-        measured = read("performance", PathPerformance(())).sent_bytes + read("loss", PacketLoss()).sent_bytes
-        measured += read("idle", IdleConnections()).sent_bytes
-        bulk = sum(transfer.sent for transfer in read("mtu", Mtu()).transfers)
-        return measured + read("database_ports", DatabasePorts()).sent_bytes + bulk
+        run = self.run
+        return (
+            read_family(run, "performance", PathPerformance(())).sent_bytes
+            + read_family(run, "loss", PacketLoss()).sent_bytes
+            + read_family(run, "idle", IdleConnections()).sent_bytes
+            + read_family(run, "database_ports", DatabasePorts()).sent_bytes
+            + sum(transfer.sent for transfer in read_family(run, "mtu", Mtu()).transfers)
+        )
 
     @cached_property
     def _inventory(self) -> Inventory:
-        return read_optional(facts_file(self.run.facts, "inventory"), Inventory) or Inventory((), (), ())
+        return read_family(self.run, "inventory", Inventory((), (), ()))
 
 
 def build_compliance(report: Report) -> Compliance:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
@@ -29,47 +30,39 @@ F = TypeVar("F")
 
 def contradictions_of(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
     """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
-    return (*_path_contradictions(run, fleet), *_policy_contradictions(run, fleet))
+    found: list[Contradiction] = []
+    if _gathered(run, "inventory", "addressing", "reachability"):
+        observed = MeshFacts(
+            read_family(run, "inventory", Inventory((), (), ())),
+            read_family(run, "addressing", Addressing((), ())),
+            read_family(run, "reachability", ReachabilityMatrix((), (), ())),
+            read_family(run, "routing", Routing((), ())),
+            read_family(run, "forwarding", Forwarding((), ())),
+            read_family(run, "federation", Federation()),
+        )
+        found += find_contradictions(fleet.plan, observed)
+    if _gathered(run, "policies", "enforcement"):
+        policies = read_family(run, "policies", Policies((), ()))
+        with suppress(ValueError, TypeError, LookupError):  # NET-POL-022 reports invalid policy objects
+            found += find_disagreements(fleet.plan, policies, read_family(run, "enforcement", Enforcement((), ())))
+    return tuple(found)
 
 
 def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[Place]:
     """Return the nodes that are not route reflectors; empty if the run has no inventory."""
     if fleet is None:
         return frozenset()
-    nodes = planned_nodes(fleet.plan, _read(run, "inventory", Inventory((), (), ())))
+    nodes = planned_nodes(fleet.plan, read_family(run, "inventory", Inventory((), (), ())))
     leaves = (node for node in nodes if not is_reflector(fleet.plan.region(node.region), node))
     return frozenset(Place(node.region, node.name) for node in leaves)
-
-
-def _path_contradictions(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
-    if not _gathered(run, "inventory", "addressing", "reachability"):
-        return ()
-    observed = MeshFacts(
-        _read(run, "inventory", Inventory((), (), ())),
-        _read(run, "addressing", Addressing((), ())),
-        _read(run, "reachability", ReachabilityMatrix((), (), ())),
-        _read(run, "routing", Routing((), ())),
-        _read(run, "forwarding", Forwarding((), ())),
-        _read(run, "federation", Federation()),
-    )
-    return find_contradictions(fleet.plan, observed)
-
-
-def _policy_contradictions(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
-    if not _gathered(run, "policies", "enforcement"):
-        return ()
-    policies, enforcement = _read(run, "policies", Policies((), ())), _read(run, "enforcement", Enforcement((), ()))
-    try:
-        return find_disagreements(fleet.plan, policies, enforcement)
-    except (ValueError, TypeError, LookupError):
-        return ()  # NET-POL-022 reports invalid policy objects; the report must still be written
 
 
 def _gathered(run: Run, *families: str) -> bool:
     return all(facts_file(run.facts, family).exists() for family in families)
 
 
-def _read(run: Run, family: str, default: F) -> F:
+def read_family(run: Run, family: str, default: F) -> F:
+    """Return a family of facts, or the default if it is missing or unreadable."""
     return read_optional(facts_file(run.facts, family), type(default)) or default
 
 
