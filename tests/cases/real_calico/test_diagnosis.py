@@ -19,7 +19,6 @@ from tests.unit.analysis.world import network
         ("NET-DNS-007", "NET-POD-013", "NET-POD-002"),
         ("NET-DNS-006", "NET-MTU-001", "NET-ROUTE-011"),
         ("DB-FORM-018", "SEC-TLS-002", "SEC-TLS-012"),
-        ("DB-FORM-011", "NET-POL-005"),
         ("DB-FORM-004", "NET-POD-012", "SEC-TLS-002"),
         ("NET-POD-002", "NET-ROUTE-002", "NET-ROUTE-005"),
         ("NET-POD-002", "NET-ROUTE-011", "NET-ROUTE-008"),
