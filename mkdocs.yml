@@ -30,6 +30,7 @@ nav:
       - guides/attach.md
       - guides/init.md
       - guides/doctor.md
+      - guides/flows.md
       - guides/ci.md
       - guides/cronjob.md
       - guides/cloud-facts.md

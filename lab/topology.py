@@ -15,6 +15,7 @@ from typing import Any, cast
 
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import (
     CLIENT,
     DATABASE,
@@ -94,6 +95,7 @@ _NO_REDUNDANCY = Waiver(
 
 INTERNET = "internet"
 EGRESS = EgressTarget(IPv4Address("198.51.100.10"), 80)
+RESOLVER = IPv4Address("198.51.100.53")
 ADMIN_ADDRESS = IPv4Address("198.51.100.20")
 """The administrators' source address, which may reach SSH and the Kubernetes API."""
 
@@ -356,6 +358,13 @@ class LabTopology:
                 must_survive=(WORKLOADS_DATABASE,) if len(self.regions) > 2 else (),
             ),
             policy=policy_in(*(region.name for region in self.regions)) if self.real_cni else POLICY,
+            flows=(
+                DeclaredFlow("database-to-dns", DATABASE, "service/kube-system/kube-dns", 53, "udp"),
+                DeclaredFlow("client-to-website", CLIENT, _EXTERNAL_NAME, EGRESS.port),
+                DeclaredFlow("client-to-resolver", CLIENT, str(RESOLVER), 53, latency=timedelta(milliseconds=25)),
+                DeclaredFlow("database-to-resolver", DATABASE, str(RESOLVER), 53, expect="closed"),
+                DeclaredFlow("others-to-database", self.regions[0].name, DATABASE, 26257, "tcp", "closed", True),
+            ),
             waivers=(_NO_REDUNDANCY,) if self.simulated_cni else (),
             egress=EGRESS,
             underlay=UnderlayPlan(

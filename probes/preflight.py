@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
+from functools import cache, partial
 from http import HTTPStatus
 
 from meshproof.concurrency import map_concurrently
@@ -15,7 +15,6 @@ from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.observers.observer import families
 from meshproof.probes.runtime.calico_api import calico_group, calico_namespace, served_groups
 from meshproof.probes.runtime.cilium_api import cilium_namespace
-from meshproof.probes.runtime.deploy import namespaces
 from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.namespace import is_owned, read_namespace
@@ -123,13 +122,14 @@ def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
     if policy is None or Capability.POLICY not in fleet.capabilities:
         return
     _check_client_account(fleet, cluster)
-    selectors = {namespace: pod_selectors(cluster, namespace) for namespace in namespaces(fleet, cluster.region)}
+    selectors = cache(partial(pod_selectors, cluster))
     for role in policy.roles:
         if role.name == CLIENT:
-            selectors[client_namespace(fleet, cluster.region)].refuse(labels | role.labels)
+            selectors(client_namespace(fleet, cluster.region)).refuse(labels | role.labels)
         elif role.name == DATABASE or not role.namespaces:
-            namespace = policy.namespace or fleet.probe_namespace
-            selectors[namespace].refuse(labels | policy.labels(role.name, cluster.region))
+            selectors(policy.namespace or fleet.probe_namespace).refuse(
+                labels | policy.labels(role.name, cluster.region)
+            )
 
 
 def _check_client_account(fleet: Fleet, cluster: Cluster) -> None:

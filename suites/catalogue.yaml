@@ -1,7 +1,7 @@
 # Definitions shared by the files AREA/requirements.yaml. See docs/internals/catalogue.md.
 
 # In the order of the report.
-areas: [addressing, underlay, routing, reachability, mtu, dns, formation, survival, policy, tls, control_plane]
+areas: [addressing, underlay, routing, reachability, mtu, dns, formation, survival, policy, flows, tls, control_plane]
 
 # Former ids, which are never reused. The manual lists them, and error messages name their successors.
 merged:

@@ -18,7 +18,7 @@ class SampleTopology(topology.LabTopology):
     def plan(self):
         plan = super().plan
         database = replace(plan.database, replicas=topology.DATABASE_REPLICAS[self.engine])
-        return replace(plan, database=database, embedded_etcd=None)
+        return replace(plan, database=database, flows=(), embedded_etcd=None)
 
 
 def _sample(build, name, **options):

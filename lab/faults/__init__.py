@@ -12,7 +12,7 @@ from functools import partial
 from importlib import import_module
 from pkgutil import iter_modules
 
-from meshproof.lab.faults.expectations import SAME_PATHS
+from meshproof.lab.faults.expectations import FLOW_PATHS, SAME_PATHS, ids
 from meshproof.lab.faults.model import Fault
 from meshproof.lab.topology import TOPOLOGIES, LabTopology
 from meshproof.model.plan import Cni
@@ -27,6 +27,7 @@ AREAS = (
     "control_plane",
     "policy",
     "dns",
+    "flows",
     "tls",
     "formation",
     "survival",
@@ -61,9 +62,11 @@ def _catalogue(profile: str) -> tuple[Fault, ...]:
 
 
 def _with_same_paths(fault: Fault) -> Fault:
+    failing = fault.follows | {fault.requirement}
+    if any(each.startswith(FLOW_PATHS) for each in failing):
+        fault = replace(fault, follows=fault.follows | ids("NET-FLOW", 1, 2) - {fault.requirement})
     if fault.place:  # its `follows` were written for these requirements
         return fault
-    failing = fault.follows | {fault.requirement}
     return replace(fault, follows=fault.follows.union(*(more for ids, more in SAME_PATHS if failing & ids)))
 
 

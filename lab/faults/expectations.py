@@ -77,6 +77,9 @@ PATH_QUALITY = ids("NET-POD", 15, 17, 18, 19, 20, 22)
 DNS_SAMPLES = ids("NET-DNS", 5, 10, 12)
 """Sampled from every node, and at every DNS pod."""
 
+FLOW_PATHS = ("NET-POD", "NET-POL", "NET-DNS", "DB-FORM")
+"""The areas that the lab's declared flows depend on."""
+
 SAME_PATHS = (
     ({"NET-POD-002", "NET-POD-006"}, DNS_SAMPLES),
     ({"NET-POD-002", "NET-POD-006", "NET-POD-013"}, PATH_QUALITY),

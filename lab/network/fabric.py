@@ -12,13 +12,14 @@ from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from socket import if_nametoindex
 
-from meshproof.lab.network import cloud, resolver
+from meshproof.lab.network import cloud
 from meshproof.lab.network.cloud import SUBNET_BRIDGE
 from meshproof.lab.runtime import kernel, netns
 from meshproof.lab.topology import (
     ADMIN_ADDRESS,
     EGRESS,
     INTERNET,
+    RESOLVER,
     UNAUTHORIZED_ADDRESS,
     UNDERLAY_MTU,
     LabRegion,
@@ -153,7 +154,7 @@ def _configure_router(topology: LabTopology, region: LabRegion) -> None:
 def _configure_internet(topology: LabTopology) -> None:
     """Configure the external hosts, with routes to the instances' public addresses only."""
     with kernel.netlink(INTERNET) as net:
-        for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS, resolver.ADDRESS):
+        for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS, RESOLVER):
             net.set_up("lo", IPv4Interface(address))
         for link, region in zip(gateway_links(topology), topology.regions, strict=True):
             net.set_up(link.region, link.internet_address)

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import os
 import sys
-from ipaddress import IPv4Address
 
 from meshproof.lab.runtime import netns
-from meshproof.lab.topology import EGRESS, INTERNET
+from meshproof.lab.topology import EGRESS, INTERNET, RESOLVER
 
-ADDRESS = IPv4Address("198.51.100.53")
-RESOLV_CONF = f"nameserver {ADDRESS}\n"
+RESOLV_CONF = f"nameserver {RESOLVER}\n"
 
 
 def serve(name: str) -> None:
@@ -22,7 +20,7 @@ def serve(name: str) -> None:
     options = {
         "conf-file": os.devnull,
         "host-record": f"{name},{EGRESS.address}",
-        "listen-address": str(ADDRESS),
+        "listen-address": str(RESOLVER),
         "local": "/#/",
         "group": "root",
         "user": "root",

@@ -163,7 +163,7 @@ class LiveSource:
 
         probe_set = self.probe_set(run)
         with ExitStack() as locks:
-            if family == "enforcement" and uses_every_node(probe_set):
+            if family in ("enforcement", "flows") and uses_every_node(probe_set):
                 locks.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
             return observe(family, self.mesh(run, fleet), probe_set)
 

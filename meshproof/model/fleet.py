@@ -7,7 +7,7 @@ from datetime import timedelta
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.plan import BgpTopology, Plan
+from meshproof.model.plan import CLUSTER_DOMAIN, BgpTopology, Plan
 from meshproof.model.tier import Tier
 
 DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
@@ -94,6 +94,12 @@ class Capability(str, Enum):
     POLICY = "policy"
     """The environment declares its intended network policy, and test pods may use the labels of its roles."""
 
+    FLOWS = "flows"
+    """The environment declares connections that must be open or closed. Follows from the plan."""
+
+    SHARED_DNS = "shared-dns"
+    """Each region has a zone that the others must resolve: the database's, or its own domain. Follows from the plan."""
+
 
 ABSENT_BY_DESIGN = {
     Capability.BGP: "the design has no BGP (cni.kind, cni.bgp)",
@@ -102,6 +108,7 @@ ABSENT_BY_DESIGN = {
     Capability.CONTROL_PLANE: "the design has neither Typha (cni.typha) nor a clustermesh-apiserver",
     Capability.NATIVE_ROUTING: "the design has no native routing (cni.kind, cni.encapsulation)",
     Capability.ENCRYPTION: "cni.encryption is none",
+    Capability.FLOWS: "the file declares no flows",
 }
 """Capabilities that describe the design. A check that lacks one is not applicable, for this reason."""
 
@@ -111,6 +118,7 @@ ENABLED_BY = {
     Capability.DATABASE: "database.access",
     Capability.DATABASE_CA: "database.access",
     Capability.POLICY: "the policy section",
+    Capability.SHARED_DNS: "the database section or regions[].cluster_domain",
     Capability.CLOUD_NETWORK: "underlay.cloud_facts",
     Capability.NODE_PROBES: "probes.host_network",
     Capability.PACKET_CAPTURE: "probes.capture (with the extra meshproof[capture])",
@@ -338,6 +346,9 @@ class Fleet:
         implied = {
             Capability.NATIVE_ROUTING: self.plan.vpc_routes_pods,
             Capability.ENCRYPTION: self.plan.encrypted,
+            Capability.FLOWS: self.plan.flows,
+            Capability.SHARED_DNS: self.plan.database
+            or any(region.cluster_domain != CLUSTER_DOMAIN or region.clusterset_id for region in self.plan.regions),
             Capability.PROBE_TRAFFIC: self.plan.underlay.probe_traffic,
             Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given
             or (Capability.BGP in given and self.plan.has_typha),

@@ -14,6 +14,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Annotated, Any, Literal, cast
 
 from meshproof.model.cidr import ADDRESS_BITS, overlaps
+from meshproof.model.flows import DeclaredFlow, FlowEnd
 from meshproof.model.section import Filled, FromMapping, InvalidValueError, NotAKey, Notation, Section, derived, setting
 from meshproof.model.values import (
     Address,
@@ -799,6 +800,7 @@ class Plan(Section, kw_only=True):
     dns: DnsPlan = setting("cluster DNS", default=DnsPlan())
     database: DatabasePlan | None = setting("the multi-region database", default=None)
     policy: PolicyPlan | None = setting("the intent of the network policy", default=None)
+    flows: tuple[DeclaredFlow, ...] = setting("connections that must be open or closed", default=())
     budgets: Budgets = setting("latency, throughput and recovery limits", default=Budgets())
     egress: EgressTarget | None = setting("an external host for verifying pod egress and SNAT", default=None)
     bulk_bytes: Annotated[int, between(100_000, 100_000_000_000)] = setting(
@@ -924,6 +926,22 @@ class Plan(Section, kw_only=True):
             if region.name == name:
                 return region
         raise KeyError(name)
+
+    @property
+    def protects_database(self) -> bool:
+        """Whether `policy` describes the database's policy, and does not only name roles for `flows`."""
+        return self.policy is not None and any(role.name == DATABASE for role in self.policy.all_roles)
+
+    def source_regions(self, flow: DeclaredFlow) -> list[str]:
+        """Return the regions from which a flow is probed."""
+        end, names = FlowEnd.parse(flow.source), [region.name for region in self.regions]
+        return [name for name in names if name in (end.region, end.role)] or names
+
+    def source_role(self, flow: DeclaredFlow) -> PolicyRole | None:
+        """Return the pods that send a flow; None for a region, from which a pod without a role sends."""
+        end = FlowEnd.parse(flow.source)
+        roles = {role.name: role for role in (self.policy.roles if self.policy else ())}
+        return PolicyRole(namespaces=(end.namespace,)) if end.namespace else roles.get(end.role)
 
     def others(self, name: str) -> tuple[RegionPlan, ...]:
         """Return all regions except the named one, in plan order."""

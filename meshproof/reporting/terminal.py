@@ -124,6 +124,8 @@ def _coverage(compliance: Compliance) -> Iterator[_Field]:
     if hidden := [row for row in compliance.requirements if any(x.verdict is Outcome.NOT_COVERED for x in row.tests)]:
         text = _group([row.id for row in hidden], "violated or inconclusive outside the selected region or node")
         yield _Field("Elsewhere", [text], 1, 0, "yellow")
+    flows = (row for row in compliance.requirements if row.area == "NET-FLOW" and row.remarks)
+    yield _Field("Flows", [f"{row.verdict.value}: {', '.join(row.objects) or row.reason}" for row in flows], 2, 2)
     waivers = sorted(compliance.waivers, key=lambda waiver: waiver.status != "expired")
     yield _Field("Waivers", [WAIVER_LINE.format(**dict(waiver)) for waiver in waivers], 2, 2)
     if unneeded := compliance.gate.unneeded_exclusions:

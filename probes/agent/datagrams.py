@@ -38,6 +38,7 @@ class DatagramBatch(Batch):
         self.ipv6 = self.family == socket.AF_INET6
         self.sock: socket.socket
         self.arrived = 0.0  # of the reply that is being parsed
+        self.sender: Any = None  # likewise
 
     def open(self, loop: EventLoop) -> None:
         """Open the socket and enable its error queue."""
@@ -119,7 +120,7 @@ class DatagramBatch(Batch):
             except OSError:
                 self.read_errors()
                 continue
-            self.arrived = arrival_time(ancillary)
+            self.arrived, self.sender = arrival_time(ancillary), address
             reply = self.parse_reply(data, ancillary)
             if reply is None:
                 continue

@@ -11,7 +11,7 @@ from meshproof.probes.agent.icmp import IcmpBatch
 from meshproof.probes.agent.protocols import ConnectOnly, GreetingExchange, LineExchange
 from meshproof.probes.agent.sctp import SctpBatch
 from meshproof.probes.agent.tcp import TcpBatch
-from meshproof.probes.agent.udp import UdpBatch, UdpFragmentBatch
+from meshproof.probes.agent.udp import AnyReplyBatch, UdpBatch, UdpFragmentBatch
 
 
 def make_batch(spec: dict[str, Any]) -> Batch:
@@ -27,6 +27,8 @@ def make_batch(spec: dict[str, Any]) -> Batch:
         return TcpBatch(spec, DnsOverTcp())
     if kind == "sctp":
         return SctpBatch(spec, GreetingExchange())
+    if kind == "datagram":
+        return AnyReplyBatch(spec)
     return {"icmp": IcmpBatch, "udp": UdpBatch, "udp-fragments": UdpFragmentBatch, "dns-udp": DnsBatch}[kind](spec)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from meshproof.probes.agent.batch import EventLoop
 from meshproof.probes.agent.datagrams import TOKEN, DatagramBatch
 from meshproof.probes.agent.linux import IP_MTU, IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IPV6_MTU
+from meshproof.probes.agent.outcomes import OPEN
 from meshproof.probes.agent.protocols import check_greeting
 
 
@@ -36,6 +37,15 @@ class UdpBatch(DatagramBatch):
             if nonce == self.nonce and index < len(self.targets):
                 return int(index)
         return self.find_pending(address)
+
+
+class AnyReplyBatch(UdpBatch):
+    """UDP probes of any server."""
+
+    def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
+        """Accept whatever a target sends, as the reply to the latest transmission."""
+        index = self.find_pending(self.sender)
+        return None if index is None else (index, len(self.sent[index]) - 1, OPEN, {})
 
 
 FRAGMENTED_SIZE, JUMBO_MTU = 4000, 9216  # bytes

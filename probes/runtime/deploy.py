@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -28,13 +28,20 @@ from meshproof.kube.pods import explained_refusal, pull_failure, with_settings
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import NodeKey
 from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import Operation, run_agent
 from meshproof.probes.runtime.mesh import Mesh, region_pool
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
-from meshproof.probes.runtime.workloads import client_namespace, client_role, nodes_to_enter
+from meshproof.probes.runtime.workloads import (
+    client_namespace,
+    client_role,
+    flow_sources,
+    look_alike_namespace,
+    nodes_to_enter,
+)
 
 T = TypeVar("T")
 
@@ -78,8 +85,13 @@ def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
         raise
 
 
-def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -> ProbeSet:
-    """Create probe pods that exit after `ttl`, without waiting for them. Raises ProbeError if none can be created."""
+def create_probe_pods(
+    mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL, only: Container[NodeKey] | None = None
+) -> ProbeSet:
+    """Create probe pods that exit after `ttl`, without waiting for them. Raises ProbeError if none can be created.
+
+    `only` limits them to some nodes, among which "" stands for the first of its region. The set may then be empty.
+    """
     run = run_label(mesh.run_id)
     expires = (datetime.now(UTC) + ttl).isoformat(timespec="seconds")
     gaps: list[Gap] = []
@@ -94,7 +106,8 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
             Gap(region, f"probe pods on node {node}", "the node is not Ready", node=node) for node in prepared.unready
         )
         for node in prepared.nodes:
-            planned += pods_for(mesh.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
+            if only is None or (region, node) in only or ((region, "") in only and node == prepared.nodes[0]):
+                planned += pods_for(mesh.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
     created = []
     for pod, outcome in mesh.each(
         planned,
@@ -108,7 +121,7 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
     probe_set = ProbeSet(
         run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl
     )
-    if not created:
+    if not created and only is None:
         with suppress(ProbeError):
             remove(mesh, probe_set)
         raise ProbeError("no probe pod could be created anywhere: " + (gaps[0].error if gaps else "there is no node"))
@@ -202,9 +215,8 @@ def delete_expired(mesh: Mesh) -> tuple[str, ...]:
 
 
 def namespaces(fleet: Fleet, region: str) -> tuple[str, ...]:
-    """Return the namespaces of a region's probe pods, client pods and policy test pods."""
-    policy = fleet.plan.policy if Capability.POLICY in fleet.capabilities else None
-    own = (policy.namespace,) if policy and policy.namespace else ()
+    """Return the namespaces of a region's probe pods, client pods and test pods."""
+    own = sorted(look_alike_namespace(fleet, role) for role in (None, *flow_sources(fleet.plan, region)))
     return tuple(dict.fromkeys((fleet.probe_namespace, client_namespace(fleet, region), *own)))
 
 

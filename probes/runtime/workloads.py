@@ -8,18 +8,15 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import list_database_pods
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
+from meshproof.model.plan import CLIENT, DATABASE, Plan, PolicyPlan, PolicyRole
 
 PODS_PER_ROLE = 2
 """How many pods per region represent a role other than the database."""
 
 
-def role_pods(pods: Iterable[KubeObject], policy: PolicyPlan, role: PolicyRole) -> list[KubeObject]:
-    """Return the running pods in the pod network that represent a role: every database pod, and a few of the others.
-
-    A pod with several roles represents none but the database, because the flows of each are undeclared for the others.
-    """
-    running = [
+def running_pods(pods: Iterable[KubeObject], role: PolicyRole) -> list[KubeObject]:
+    """Return the user's running pods in the pod network that have a role."""
+    return [
         pod
         for pod in pods
         if pod.get("status", {}).get("phase") == "Running"
@@ -27,6 +24,14 @@ def role_pods(pods: Iterable[KubeObject], policy: PolicyPlan, role: PolicyRole) 
         and OWNED not in (pod["metadata"].get("labels") or {})
         and _has_role(pod, role)
     ]
+
+
+def role_pods(pods: Iterable[KubeObject], policy: PolicyPlan, role: PolicyRole) -> list[KubeObject]:
+    """Return the running pods that represent a role: every database pod, and a few of the others.
+
+    A pod with several roles represents none but the database, because the flows of each are undeclared for the others.
+    """
+    running = running_pods(pods, role)
     if role.name == DATABASE:
         return running
     return [pod for pod in running if sum(_has_role(pod, each) for each in policy.roles) == 1][:PODS_PER_ROLE]
@@ -43,8 +48,19 @@ def sending_roles(policy: PolicyPlan) -> list[PolicyRole]:
     return [role for role in policy.roles if role.name in names]
 
 
+def flow_sources(plan: Plan, region: str) -> set[PolicyRole | None]:
+    """Return the sources of the `flows` that start in a region; see `Plan.source_role`."""
+    return {plan.source_role(flow) for flow in plan.flows if region in plan.source_regions(flow)}
+
+
+def look_alike_namespace(fleet: Fleet, role: PolicyRole | None) -> str:
+    """Return the namespace of the test pod that sends a flow. With labels, it would join the Services of the role's."""
+    policy = fleet.plan.policy
+    return role.namespaces[0] if role and not role.labels else (policy and policy.namespace) or fleet.probe_namespace
+
+
 def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
-    """Return the nodes of the database's pods and of its clients, if the file allows probes from them.
+    """Return the nodes of the database's pods, its clients and the sources of flows, if they may send probes.
 
     Only there does a probe pod get the privileges for that. Raises ApiError.
     """
@@ -52,15 +68,18 @@ def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
     if Capability.WORKLOAD_PROBES not in fleet.capabilities:
         return set()
     pods = list_database_pods(cluster, database) if database else []
+    everywhere = cluster.items("/api/v1/pods") if policy or fleet.plan.flows else []
     if policy:
-        everywhere = cluster.items("/api/v1/pods")
         pods += (pod for role in sending_roles(policy) for pod in role_pods(everywhere, policy, role))
+    for role in filter(None, flow_sources(fleet.plan, cluster.region)):
+        pods += running_pods(everywhere, role)[:PODS_PER_ROLE]
     return {pod["spec"].get("nodeName", "") for pod in pods}
 
 
 def client_role(fleet: Fleet) -> PolicyRole | None:
     """Return the role as which probe pods connect to the database, if the file declares it."""
-    return next((role for role in fleet.plan.policy.roles if role.name == CLIENT), None) if fleet.plan.policy else None
+    roles = fleet.plan.policy.roles if fleet.plan.policy and fleet.plan.protects_database else ()
+    return next((role for role in roles if role.name == CLIENT), None)
 
 
 def client_namespace(fleet: Fleet, region: str) -> str:

@@ -41,7 +41,7 @@ def selected_addons(environment: Environment) -> list[Addon]:
         "dns": True,
         "storage": database,
         "cockroachdb": database,
-        "policy": environment.policy is not None,
+        "policy": environment.protects_database,
     }
     return [name for name, wanted in implied.items() if wanted and name not in environment.addons.skip]
 

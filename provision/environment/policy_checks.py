@@ -1,10 +1,12 @@
-"""Cross-field validation of the environment file's `policy` section."""
+"""Cross-field validation of the environment file's `policy` and `flows` sections."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
+from meshproof.model.flows import DeclaredFlow, FlowEnd
+from meshproof.model.plan import CLIENT, DATABASE, Plan, PolicyPlan, PolicyRole
+from meshproof.model.section import keys
 from meshproof.model.suggestions import closest_match
 from meshproof.provision.environment.errors import Location, Problem, one_of
 from meshproof.provision.environment.model import Environment
@@ -13,10 +15,41 @@ from meshproof.provision.environment.model import Environment
 def check_policy(environment: Environment) -> Iterator[Problem]:
     """Validate the roles, the allowed flows and the namespace of the test pods."""
     if environment.policy is not None:
-        yield from _check_roles(environment.policy)
+        yield from _check_roles(
+            environment.policy, for_database=bool(environment.database or environment.policy.all_flows)
+        )
         yield from _check_flows(environment.policy)
         yield from _check_namespace(environment, environment.policy)
         yield from _check_probe_labels(environment, environment.policy)
+    for index, flow in enumerate(environment.flows):
+        if any(other.name == flow.name for other in environment.flows[:index]):
+            yield Problem(("flows", index, "name"), "is used twice", "a name for each flow", flow.name)
+        yield from check_declared_flow(environment, flow, ("flows", index))
+
+
+def check_declared_flow(plan: Plan, flow: DeclaredFlow, at: Location = ()) -> Iterator[Problem]:
+    """Validate the ends of a flow, and the keys that apply to only some flows."""
+    source, target = FlowEnd.parse(flow.source), FlowEnd.parse(flow.target)
+    roles, regions = (
+        [role.name for role in (plan.policy or PolicyPlan()).roles],
+        [region.name for region in plan.regions],
+    )
+    for key, text, end, names, valid in (
+        ("from", flow.source, source, roles if source.region else roles + regions, source.namespace),
+        ("to", flow.target, target, roles, target.service or target.host or target.address),
+    ):
+        if not valid and end.role not in names:
+            forms = keys(DeclaredFlow)[key].metadata["description"]
+            known = one_of(end.role, names) if names else "a role of pods in policy.roles"
+            yield Problem((*at, key), "is unknown", f"{forms}: {known}" if end.role else forms, text)
+        if end.region and end.region not in regions:
+            yield Problem((*at, key), "names no region of this file", one_of(end.region, regions), text)
+    if source.role in roles and source.role in regions:
+        yield Problem((*at, "from"), "is both a role and a region", "another name for the role", flow.source)
+    if flow.same_region and (target.region or not target.role):
+        yield Problem((*at, "same_region"), "does not apply to this target", "a role without @REGION", flow.target)
+    if flow.latency and flow.closed:
+        yield Problem((*at, "latency"), "does not apply to a closed flow", "no latency, or expect: open")
 
 
 def _check_probe_labels(environment: Environment, policy: PolicyPlan) -> Iterator[Problem]:
@@ -26,10 +59,10 @@ def _check_probe_labels(environment: Environment, policy: PolicyPlan) -> Iterato
             yield Problem(("probes", "labels", key), what, "a label that network policy does not select", value)
 
 
-def _check_roles(policy: PolicyPlan) -> Iterator[Problem]:
+def _check_roles(policy: PolicyPlan, *, for_database: bool) -> Iterator[Problem]:
     at: Location = ("policy", "roles")
     roles = [role.name for role in policy.all_roles]
-    if DATABASE not in roles:
+    if for_database and DATABASE not in roles:
         suggestion = closest_match(DATABASE, roles)
         yield Problem(
             at,
@@ -91,7 +124,7 @@ def _check_flows(policy: PolicyPlan) -> Iterator[Problem]:
             yield Problem(
                 at,
                 "does not involve the database role",
-                f"{DATABASE} as from or as to, or no such entry",
+                f"{DATABASE} as from or as to; other connections belong in the section flows",
                 f"{flow.source} -> {flow.target}",
             )
         for position, port in enumerate(flow.ports):

@@ -177,7 +177,7 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
         Capability.NODE_SHELL: environment.ssh,
         Capability.DATABASE_PODS: environment.database,
         Capability.DATABASE_WORKLOAD: environment.database,
-        Capability.POLICY: environment.policy,
+        Capability.POLICY: environment.protects_database,
         Capability.CLOUD_NETWORK: environment.underlay.cloud_facts,
         Capability.DATABASE: environment.database and environment.database.access,
     }

@@ -81,7 +81,7 @@ class LabProvider:
                 )
                 for region in environment.regions
             ),
-            capabilities=_capabilities(profile, topology, database=access is not None),
+            capabilities=_capabilities(profile, topology, environment),
             stand_ins=_stand_ins(lab, profile, topology),
             state_dir=str(lab.folder.path),
             probe_image=environment.probes.image,
@@ -215,9 +215,14 @@ def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple
     )
 
 
-def _capabilities(profile: Profile, topology: LabTopology, *, database: bool) -> frozenset[Capability]:
-    missing = {Capability.FEDERATION} if topology.policy_peers is PolicyPeers.NETWORK_SETS else set()
-    return (profile.capabilities - missing) | ({Capability.DATABASE} if database else set())
+def _capabilities(profile: Profile, topology: LabTopology, environment: Environment) -> frozenset[Capability]:
+    conditions = {
+        Capability.FEDERATION: topology.policy_peers is not PolicyPeers.NETWORK_SETS,
+        Capability.DATABASE_PODS: environment.database,
+        Capability.DATABASE: environment.database and topology.database,
+        Capability.POLICY: environment.protects_database,
+    }
+    return frozenset(each for each in profile.capabilities | {Capability.DATABASE} if conditions.get(each, True))
 
 
 def _settings(environment: Environment) -> LabSettings:
@@ -240,7 +245,7 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
             regions=len(environment.regions),
             nodes=environment.regions[0].node_count,
             pods=settings.pods,
-            database=settings.database or database,
+            database=settings.database or (database and environment.database is not None),
             engine=environment.database.engine if environment.database else POSTGRESQL,
             policy_peers=settings.policy_peers,
         )

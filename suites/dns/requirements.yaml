@@ -8,6 +8,7 @@ requirements:
     title: Within the cluster domains, every cluster forwards the zones of the other regions and no unplanned zone.
     severity: blocker
     confirm: corefile
+    needs: [shared-dns]
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount, and looks up
@@ -74,6 +75,7 @@ requirements:
     title: Every upstream of a remote zone is a current DNS address of that cluster and responds.
     severity: blocker
     confirm: corefile
+    needs: [shared-dns]
     method:
       observation: >-
         Compares the upstreams of each remote zone with the NodePorts and load balancers of the remote DNS Services and,
@@ -167,6 +169,7 @@ requirements:
     title: A nonexistent remote name returns NXDOMAIN within the DNS latency budget.
     severity: normal
     confirm: dns-logs
+    needs: [shared-dns]
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for a random name in each remote zone. A query that
@@ -233,6 +236,7 @@ requirements:
     severity: minor
     confirm: dns-logs
     level: should
+    needs: [shared-dns]
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over TCP for names in each remote zone, and queries each
@@ -249,7 +253,7 @@ requirements:
     title: DNS servers and upstreams are spread over several nodes, and resolution survives the loss of one server.
     severity: critical
     confirm: dns-pods
-    needs: [disruption]
+    needs: [shared-dns, disruption]
     method:
       observation: >-
         Reads the upstreams of each remote zone and the nodes of the Ready DNS pods. Deletes one DNS pod of the last
@@ -290,7 +294,7 @@ requirements:
     title: Forwarding survives a restart of the DNS servers, and neither k3s nor the add-on manager reverts it.
     severity: normal
     confirm: corefile
-    needs: [disruption]
+    needs: [shared-dns, disruption]
     method:
       observation: >-
         Checks whether the ConfigMap with each remote zone's `forward` belongs to k3s, which resets it when a server

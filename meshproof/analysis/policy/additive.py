@@ -114,7 +114,7 @@ class ParsedSpec:
 class EffectiveRules:
     """The combined rules that apply to one pod in one direction."""
 
-    isolated: bool = False
+    isolated_by: tuple[str, ...] = ()
     deny_rules: tuple[AdditiveRule, ...] = ()
     allow_rules: tuple[AdditiveRule, ...] = ()
 
@@ -249,7 +249,7 @@ def _combine_rules(specs: Iterable[ParsedSpec], direction: Direction) -> Effecti
     specs = tuple(specs)
     rules = [rule for spec in specs for rule in spec.rules if rule.direction is direction]
     return EffectiveRules(
-        isolated=any(direction in spec.isolates for spec in specs),
+        isolated_by=tuple(spec.path for spec in specs if direction in spec.isolates),
         deny_rules=tuple(rule for rule in rules if rule.deny),
         allow_rules=tuple(rule for rule in rules if not rule.deny),
     )

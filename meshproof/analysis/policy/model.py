@@ -345,12 +345,14 @@ class DirectionDecision:
             "tier/default/end", "not-policed").
         layer_7: allowed at L4, with requests still subject to L7 rules.
         unresolved: a rule or policy that may change the decision but cannot be evaluated offline, such as toFQDNs.
+        isolated_by: for a default denial, the paths of the policies that select the endpoint.
     """
 
     allowed: bool
     decider: str
     layer_7: bool = False
     unresolved: str = ""
+    isolated_by: tuple[str, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True)

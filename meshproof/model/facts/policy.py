@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
@@ -261,6 +261,7 @@ class FlowTrial:
         received: whether the target's listener recorded it; None if there is no listener or it could not be queried.
         control: whether the positive controls passed before and after; None if there are none.
         before_labelling: with the mode `LABELLED_LATER`, whether the target did not have its labels yet.
+        rtt: in seconds, if the target answered.
     """
 
     source: int
@@ -273,6 +274,7 @@ class FlowTrial:
     control: bool | None = None
     detail: str = ""
     before_labelling: bool = False
+    rtt: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)

@@ -102,7 +102,7 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     reused = {endpoint.participant.address for endpoint in changes.endpoints}
     deleted = [to_flow_endpoint(test_pod) for test_pod in pod_set.to_recreate if test_pod.pod.address not in reused]
     participants = (
-        *matrix.participants(direct.unhealthy),
+        *direct.participants(matrix.endpoints),
         *(endpoint.participant for endpoint in (*changes.endpoints, *deleted, *unused)),
     )
     ipv4 = Enforcement(

@@ -35,6 +35,7 @@ PROTOCOLS = {
     "udp": "UDP",
     "udp-fragments": "UDP",
     "dns-udp": "UDP",
+    "datagram": "UDP",
     "icmp": "ICMP",
     "sctp": "SCTP",
 }
@@ -102,6 +103,10 @@ class TrialBatch:
     unhealthy: frozenset[int] = frozenset()
     gaps: tuple[Gap, ...] = ()
     listener_errors: Mapping[int, str] = field(default_factory=dict)
+
+    def participants(self, endpoints: Sequence[FlowEndpoint]) -> tuple[Participant, ...]:
+        """Return the endpoints as facts, each with its health."""
+        return tuple(replace(each.participant, healthy=i not in self.unhealthy) for i, each in enumerate(endpoints))
 
 
 def probe_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
@@ -209,6 +214,7 @@ def _try_once(
                         None, (_describe_node_port(flow), results[flow].detail, listener_errors.get(flow.target, ""))
                     )
                 ),
+                rtt=results[flow].rtt,
             )
             for flow in flows
         ),
@@ -240,6 +246,7 @@ class _ProbeResult:
     outcome: ProbeOutcome
     detail: str = ""
     mark: str = ""
+    rtt: float | None = None
 
 
 @dataclass
@@ -286,9 +293,9 @@ class _SourcePlan:
             return
         for (_kind, flows), batch in zip(self.batches(phase), response["batches"], strict=True):
             columns = (column(batch, name) for name in ("outcome", "detail"))
-            for index, (flow, outcome, detail) in enumerate(zip(flows, *columns, strict=True)):
+            for index, (flow, rtt_us, outcome, detail) in enumerate(zip(flows, batch["rtt_us"], *columns, strict=True)):
                 mark = f"{self.mark}{phase:04x} {index}"
-                yield flow, _ProbeResult(ProbeOutcome(outcome), detail or "", mark)
+                yield flow, _ProbeResult(ProbeOutcome(outcome), detail or "", mark, rtt_us and rtt_us / 1e6)
 
 
 def _describe_node_port(flow: FlowSpec) -> str:

@@ -32,7 +32,7 @@ def probe_ipv6(mesh: Mesh, ipv4: FlowMatrix) -> Enforcement:
         direct = probe_flows(mesh, endpoints, matrix.flows())
         scans = sweep_ports(mesh, matrix, SweepWidth(mesh.port_scan_width))
     gaps += (replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps))
-    return Enforcement(matrix.participants(direct.unhealthy), direct.trials, scans.sweeps, tuple(gaps))
+    return Enforcement(direct.participants(endpoints), direct.trials, scans.sweeps, tuple(gaps))
 
 
 def merge_families(ipv4: Enforcement, ipv6: Enforcement) -> Enforcement:

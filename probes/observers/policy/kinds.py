@@ -52,7 +52,7 @@ the tier and has access to the pseudo-resource.
 
 def policy_rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Yield the rules of the family "policies". The engine need not be the CNI."""
-    if scope.policy_namespace is None:
+    if scope.policy_namespace is None and not scope.has(Capability.FLOWS):
         return
     purpose = "to read network policy, and the objects that it selects"
     built_in, others = (

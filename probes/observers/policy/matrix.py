@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import permutations, product
 
 from meshproof.model.facts import Participant, PeerKind, ProbeMode
@@ -34,12 +34,9 @@ class FlowMatrix:
             participant = endpoint.participant
             self._indexes.setdefault((participant.region, participant.kind, participant.role), []).append(index)
 
-    def participants(self, unhealthy: Iterable[int] = ()) -> tuple[Participant, ...]:
-        """Return the endpoints as facts, with the given indexes marked unhealthy."""
-        failed = set(unhealthy)
-        return tuple(
-            replace(endpoint.participant, healthy=index not in failed) for index, endpoint in enumerate(self.endpoints)
-        )
+    def participants(self) -> tuple[Participant, ...]:
+        """Return the endpoints as facts."""
+        return tuple(endpoint.participant for endpoint in self.endpoints)
 
     def select(self, kind: PeerKind, role: str = "", region: str | None = None) -> list[int]:
         """Return the indexes of the endpoints of a kind and role, optionally in one region."""

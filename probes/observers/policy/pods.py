@@ -16,6 +16,7 @@ from functools import cache, partial
 from itertools import count
 from threading import Lock
 
+from meshproof.analysis.policy.judges.intent import intent_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.pods import with_settings
@@ -28,7 +29,7 @@ from meshproof.probes.runtime.listeners import start_port_listeners
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
-from meshproof.probes.runtime.workloads import client_role
+from meshproof.probes.runtime.workloads import client_role, look_alike_namespace
 
 NODE_PORTS = "node-ports"
 """The gap part for NodePorts that could not be created."""
@@ -159,19 +160,16 @@ def delete_test_pods(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
 
 def define_test_pod(fleet: Fleet, region: str, node: str, role: str, *, kind: PeerKind = PeerKind.ROLE) -> PolicyPod:
     """Define a test pod with a unique name, without creating it."""
-    policy = fleet.plan.policy
-    assert policy is not None
     suffix = re.sub(r"[^a-z0-9]+", "-", (role or "no-role").lower())[:12].strip("-")
     name = deploy.pod_name(secrets.token_hex(3), node, suffix)
-    return PolicyPod(ProbePod(region, node, policy.namespace or fleet.probe_namespace, name, on_host=False), kind, role)
+    return PolicyPod(ProbePod(region, node, look_alike_namespace(fleet, None), name, on_host=False), kind, role)
 
 
 def start_test_pods(
     mesh: Mesh, probe_set: ProbeSet, test_pods: Sequence[PolicyPod], ports: Sequence[int]
 ) -> tuple[tuple[PolicyPod, ...], tuple[Gap, ...]]:
     """Create the pods and start their listeners. Return (running pods, gaps); the caller must delete the pods."""
-    policy = mesh.fleet.plan.policy
-    assert policy is not None
+    policy = intent_of(mesh.fleet.plan)
     expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
     selectors, locks = cache(pod_selectors), {region: Lock() for region in mesh.regions}
 

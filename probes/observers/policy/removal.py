@@ -64,9 +64,8 @@ def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Partitions) -> 
         after = _probe_after_convergence(mesh, endpoints, flows, passed, must_pass=True)
     finally:
         delete_test_pods(mesh, [test_pod.pod for test_pod in planned])
-    unhealthy = before.unhealthy | during.unhealthy | after.unhealthy
-    participants = tuple(
-        replace(endpoint.participant, healthy=index not in unhealthy) for index, endpoint in enumerate(endpoints)
+    participants = replace(before, unhealthy=before.unhealthy | during.unhealthy | after.unhealthy).participants(
+        endpoints
     )
     gaps += before.gaps + during.gaps + after.gaps
     return PolicyRemoval(participants, before.trials, during.trials, after.trials, gaps)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
+from meshproof.lab.topology import AZURE_REGIONS
 from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
@@ -54,7 +55,6 @@ from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
 from meshproof.model.plan import Budgets, Cni, CniSettings, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
 from tests.unit.analysis.world import TCP_PORT, World, mtu_facts
 
-NAMES = ("eastus", "westus", "northeurope")
 SERVICES = IPv4Network("10.43.0.0/16")
 CLUSTER_DNS = SERVICES[10]
 TUNNEL = "cilium_vxlan"
@@ -67,7 +67,7 @@ def cluster(region: str) -> str:
     return f"crdb-cilium-{region}"
 
 
-def plan(nodes: int = 3) -> Plan:
+def plan(nodes: int = 3, regions: int = 3) -> Plan:
     """Return the plan of the Azure reference design."""
     return Plan(
         name="demo",
@@ -86,10 +86,10 @@ def plan(nodes: int = 3) -> Plan:
                 cluster_id=str(index),
                 cluster_name=cluster(name),
             )
-            for index, name in enumerate(NAMES, start=1)
+            for index, name in enumerate(AZURE_REGIONS[:regions], start=1)
         ),
         budgets=Budgets(convergence=timedelta(seconds=30)),
-        database=DatabasePlan(namespaces=tuple((name, name) for name in NAMES)),
+        database=DatabasePlan(namespaces=tuple((name, name) for name in AZURE_REGIONS[:regions])),
         egress=EgressTarget(IPv4Address("198.51.100.10"), 80),
     )
 
@@ -97,8 +97,8 @@ def plan(nodes: int = 3) -> Plan:
 class _Mesh:
     """The nodes and pod CIDRs from which the fact families are built."""
 
-    def __init__(self, nodes: int) -> None:
-        self.plan = plan(nodes)
+    def __init__(self, nodes: int, regions: int = 3) -> None:
+        self.plan, self.names = plan(nodes, regions), AZURE_REGIONS[:regions]
         servers = {"node-role.kubernetes.io/etcd": "true", "node-role.kubernetes.io/control-plane": "true"}
         arguments = '["server","--flannel-backend","none","--disable-network-policy"]'
         self.nodes = [
@@ -127,9 +127,9 @@ class _Mesh:
         return [node for node in self.nodes if node.region != region]
 
 
-def perfect_cilium(*, nodes: int = 3, pods_per_node: int = 1) -> World:
+def perfect_cilium(*, nodes: int = 3, pods_per_node: int = 1, regions: int = 3) -> World:
     """Return the facts of a healthy `azure-cilium` lab."""
-    mesh = _Mesh(nodes)
+    mesh = _Mesh(nodes, regions)
     matrix = _matrix(mesh, pods_per_node)
     return World(
         plan=mesh.plan,
@@ -406,16 +406,16 @@ def _federation(mesh: _Mesh) -> Federation:
             for node in mesh.nodes
         ),
         services=tuple(
-            GlobalService(region.name, "demo", "front", tuple((cluster(name), 2) for name in NAMES))
+            GlobalService(region.name, "demo", "front", tuple((cluster(name), 2) for name in mesh.names))
             for region in mesh.plan.regions
         ),
         balance=tuple(
             LoadBalancingTrial(
                 region.name,
                 mesh.nodes_in(region.name)[0].name,
-                known=tuple(map(cluster, NAMES)),
-                direct=NAMES,
-                served_by=tuple((name, 17) for name in NAMES),
+                known=tuple(map(cluster, mesh.names)),
+                direct=mesh.names,
+                served_by=tuple((name, 17) for name in mesh.names),
             )
             for region in mesh.plan.regions
         ),

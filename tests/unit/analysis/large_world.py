@@ -78,8 +78,8 @@ def widen(region: LabRegion, count: int) -> LabRegion:
 class LargeMesh:
     """Builds the families of facts. Tables are built in shared form, as the observers store them."""
 
-    def __init__(self, profile: str, count: int, limit: int) -> None:
-        small = SAMPLES[profile]("recorded")
+    def __init__(self, profile: str, count: int, limit: int, regions: int = 3) -> None:
+        small = SAMPLES[profile]("recorded", regions=regions)
         self.lab: LabTopology = replace(small, regions=tuple(widen(region, count) for region in small.regions))
         self.plan, self.limit, self.calico = (
             replace(self.lab.plan, budgets=Budgets()),
@@ -96,8 +96,7 @@ class LargeMesh:
         """Return the facts by family."""
         matrix, cloud = self.reachability(), world_of(self.lab)
         families = self.calico_families(matrix) if self.calico else self.cilium_families(matrix)
-        listed = (cloud.inventory if self.calico else families["inventory"]).nodes
-        nodes = tuple(replace(node, cpu=4000, memory=8 << 30) for node in listed)
+        nodes = (cloud.inventory if self.calico else families["inventory"]).nodes
         inventory = replace(families["inventory"], nodes=nodes)
         return families | {
             "inventory": inventory,
@@ -213,7 +212,7 @@ class LargeMesh:
                     node.region, node.name, prefix, "Node", "unicast", True, True, owner.address, path, peer
                 )
 
-        recorded = RECORDINGS / self.lab.profile / "facts/federation.json.gz"
+        recorded = read_facts(RECORDINGS / self.lab.profile / "facts/federation.json.gz", facts.Federation)
         return {
             "inventory": world._inventory(self.lab, matrix),
             "addressing": self.with_block_size(world._addressing(self.lab)),
@@ -221,11 +220,12 @@ class LargeMesh:
             "routing": facts.Routing(world._sessions(self.lab), self.tables(rib, "prefix")),
             "paths": world._paths(self.lab, matrix),
             "components": world._components(self.lab),
-            "federation": self.with_connects(read_facts(recorded, facts.Federation)),
+            **({"federation": self.with_connects(recorded)} if len(self.lab.regions) == 3 else {}),
         }
 
     def cilium_families(self, matrix: facts.ReachabilityMatrix) -> dict[str, Any]:
-        small, mesh, name = cilium_world.perfect_cilium(), cilium_world._Mesh(1), cilium_world.cluster
+        small = cilium_world.perfect_cilium(regions=len(self.lab.regions))
+        mesh, name = cilium_world._Mesh(1), cilium_world.cluster
         server = small.inventory.nodes[0]
         mesh.plan, mesh.nodes = (
             self.plan,

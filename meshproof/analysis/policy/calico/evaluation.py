@@ -141,7 +141,8 @@ class CalicoEngine:
             first = next(_first_matches(view, policies, flow, direction), None)
             if first is None:
                 if tier.default_deny and stage in (EnforcementStage.NORMAL, EnforcementStage.FORWARDED):
-                    return DirectionDecision(False, f"tier/{tier.name}/end", unresolved=tie)
+                    paths = tuple(each.policy.path for each in policies)
+                    return DirectionDecision(False, f"tier/{tier.name}/end", unresolved=tie, isolated_by=paths)
                 continue
             policy, rule = first
             tied = (each for each in policies if each.precedence == policy.precedence and each is not policy)

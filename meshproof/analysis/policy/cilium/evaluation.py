@@ -76,11 +76,11 @@ class CiliumEngine:
             and options.allow_localhost != "policy"
         ):
             return DirectionDecision(True, "localhost")
-        if not rules.isolated and options.enforcement_mode != "always":
+        if not rules.isolated_by and options.enforcement_mode != "always":
             return DirectionDecision(True, "default-allow")
         if rule := matcher.first_match(rules.allow_rules, flow, direction):
             return DirectionDecision(True, rule.path, layer_7=rule.layer_7)
-        return DirectionDecision(False, "default-deny")
+        return DirectionDecision(False, "default-deny", isolated_by=rules.isolated_by)
 
 
 def parse_cilium_policies(world: World, identities: Identities) -> tuple[tuple[ParsedSpec, ...], InvalidPolicies]:

@@ -42,7 +42,6 @@ _DEFAULT_REASONS = {
     "non-isolated": "no policy of {region} selects it",
     "default-allow": "no policy of {region} selects it",
     "default-deny": "no rule of {region} allows it",
-    "isolated": "no rule of {region} allows it",
     "node-to-local-pod": "a node reaches its own pods",
     "localhost": "a node reaches its own pods",
 }
@@ -330,11 +329,11 @@ def _explain_directions(flow: ObservedFlow, decision: Decision) -> Iterator[str]
 
 
 def _explain_decider(end: DirectionDecision, region: str) -> str:
+    if end.isolated_by and not end.allowed:
+        return f"no rule of {region} allows it, and the pod is isolated by {format_list(end.isolated_by)}"
     template = _DEFAULT_REASONS.get(end.decider)
     if template is not None:
         return template.format(region=region or "no region")
-    if end.decider.startswith("tier/"):
-        return f"no rule of {region} allows it ({end.decider})"
     if end.decider.startswith("profile/"):
         return f"no policy of {region} selects it"
     return f"rule {end.decider} of {region}"

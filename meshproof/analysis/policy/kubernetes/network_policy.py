@@ -70,9 +70,9 @@ class KubernetesEngine:
         if (admin := self.cluster_policies.decide(ADMIN, flow, direction)) is not None:
             return admin
         rules = self.index.effective_rules(flow.subject(direction), direction)
-        if rules.isolated:
+        if rules.isolated_by:
             rule = self._matcher.first_match(rules.allow_rules, flow, direction)
-            return DirectionDecision(True, rule.path) if rule else DirectionDecision(False, "isolated")
+            return DirectionDecision(bool(rule), rule.path if rule else "isolated", isolated_by=rules.isolated_by)
         return self.cluster_policies.decide(BASELINE, flow, direction) or DirectionDecision(True, "non-isolated")
 
 

@@ -51,7 +51,7 @@ def kubernetes_chains(
 
     applied = engine.index.effective_rules(pod, direction)
     yield tier(ADMIN)
-    yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), applied.isolated)
+    yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), bool(applied.isolated_by))
     yield tier(BASELINE)
 
 
@@ -65,7 +65,7 @@ def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: 
     )
     translator, applied = _Translator(world, pod, by_cidr, external), engine.index.effective_rules(pod, direction)
     yield RuleChain(tuple(map(translator.rule, applied.deny_rules)), drops=False)
-    isolated = applied.isolated or options.enforcement_mode == "always"
+    isolated = bool(applied.isolated_by) or options.enforcement_mode == "always"
     yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), isolated)
 
 

@@ -50,6 +50,16 @@ def test_silent_udp_port_is_dropped(pod):
     assert "3 tries" in row["detail"]
 
 
+def test_any_reply_answers_a_datagram(pod):
+    def serve(server):
+        server.sendto(b"?", server.recvfrom(512)[1])
+
+    with serving(socket.SOCK_DGRAM, serve) as port, bound(socket.SOCK_DGRAM) as silent:
+        ports = (silent, port, free_port("udp"))
+        found = pod.probe("datagram", *(["127.0.0.1", each, ""] for each in ports), timeout=0.5)
+    assert [row["outcome"] for row in found] == ["dropped", "open", "refused"]
+
+
 def test_silent_connection_is_inconclusive(pod):
     with bound(socket.SOCK_STREAM) as port:
         (row,) = pod.probe("tcp", ["127.0.0.1", port, "unused"], timeout=0.2)

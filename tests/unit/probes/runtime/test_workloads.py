@@ -82,7 +82,7 @@ def real_pods(make_cluster, fleet, *pods):
 
 
 def test_database_pod_does_not_represent_the_role_of_its_namespace(make_cluster):
-    fleet = fleet_with(key="", value="", namespaces=(REGION,))
+    fleet = fleet_with(label=None, namespaces=(REGION,))
     found = real_pods(make_cluster, fleet, ("db-0", "n1", PLAN.policy.role(DATABASE).labels), ("web", "n1", {}))
     assert found == {(DATABASE, "db-0", True), (CLIENT, "web", True)}
 

@@ -339,6 +339,7 @@ def test_every_key_is_documented(section: str, key: str) -> None:
         "PolicyPlan": "policy",
         "PolicyRole": "policy.roles",
         "AllowedFlow": "policy.allow[]",
+        "DeclaredFlow": "flows[]",
         "Budgets": "budgets",
         "EgressTarget": "egress",
         "AddonSettings": "addons",

@@ -1,0 +1,222 @@
+"""Judge the declared flows in every region, and find the layer in which an open flow fails."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from enum import Enum
+
+from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
+from meshproof.analysis.policy.judges.predicted import USE_REAL_PODS, PolicyPredictor
+from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome
+from meshproof.model.facts.flows import FlowAttempt, Flows
+from meshproof.model.flows import DeclaredFlow
+from meshproof.model.formatting import qualify_name
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.verdict import Outcome
+
+_ANSWERS = (ProbeOutcome.OPEN, ProbeOutcome.REFUSED)
+
+
+class FlowLayer(Enum):
+    """Where an open flow fails. Of several failures, the first in this order is reported."""
+
+    DNS = "DNS"
+    POLICY = "policy rule"
+    ROUTE = "route"
+    TUNNEL = "tunnel"
+    PATH = "route or tunnel"
+    FILTER = "packet filter"
+    LISTENER = "listener"
+    SERVICE = "Service"
+    LATENCY = "latency"
+
+
+@dataclass(frozen=True)
+class FlowVerdict:
+    """The result of a flow from one region: met, violated or inconclusive, by its worst connection."""
+
+    flow: DeclaredFlow
+    region: str
+    outcome: Outcome
+    observed: str
+    layer: FlowLayer | None = None
+
+
+_Result = tuple[Outcome, str, FlowLayer | None]
+
+
+class FlowJudge:
+    """Judges the probes of the declared flows. The policies explain results, and decide whether a look-alike counts."""
+
+    def __init__(self, plan: Plan, flows: Flows, policies: Policies) -> None:
+        self._plan, self._flows = plan, flows
+        self._trials = resolve_trials(flows.participants, flows.trials)
+        self._policy = PolicyPredictor(plan, policies, flows.participants)
+
+    def verdicts(self, flow: DeclaredFlow) -> Iterator[FlowVerdict]:
+        """Yield the flow's verdict in each of its source regions."""
+        for region in self._plan.source_regions(flow):
+            gaps = (gap.error for gap in self._flows.gaps if gap.region == region and gap.concerns(flow.name))
+            results = [FlowVerdict(flow, region, Outcome.INCONCLUSIVE, error) for error in gaps]
+            for attempt in self._flows.attempts:
+                if (attempt.flow, self._flows.participants[attempt.source].region) == (flow.name, region):
+                    outcome, text, layer = self._judge(flow, attempt)
+                    # A closed Service needs controls only for its backends, where policy applies.
+                    if not (flow.closed and attempt.frontend) or outcome is Outcome.VIOLATED:
+                        text = f"{f'{layer.value}: ' if layer else ''}{text} [{self._ends(flow, attempt)}]"
+                        results.append(FlowVerdict(flow, region, outcome, text, layer))
+            worst = min(
+                results,
+                key=lambda each: (-each.outcome.rank, [*FlowLayer, None].index(each.layer)),
+                default=FlowVerdict(flow, region, Outcome.INCONCLUSIVE, "it was not probed"),
+            )
+            alike = sum(each.outcome is worst.outcome for each in results)
+            share = f" ({alike} of {len(results)} connections)" if len(results) > 1 else ""
+            yield replace(worst, observed=worst.observed + share)
+
+    def _ends(self, flow: DeclaredFlow, attempt: FlowAttempt) -> str:
+        source = self._flows.participants[attempt.source]
+        if source.kind is PeerKind.MEMBER:
+            sender = f"real pod {source.name}"
+        else:
+            sender = f"{'look-alike' if self._plan.source_role(flow) else 'test'} pod on {source.node}"
+        if attempt.trial is None:
+            return f"{sender} to {flow.target}"
+        probe = self._trials[attempt.trial]
+        return f"{sender} to {_describe(probe.target)}, {probe.port_label}"
+
+    def _judge(self, flow: DeclaredFlow, attempt: FlowAttempt) -> _Result:
+        if reason := self._unrepresentative(attempt):
+            return Outcome.INCONCLUSIVE, f"{reason}; {USE_REAL_PODS}", None
+        if attempt.trial is None:
+            if flow.closed:
+                return Outcome.INCONCLUSIVE, f"the target is not known to be alive: {attempt.absence}", None
+            if attempt.resolver is None:
+                return Outcome.VIOLATED, attempt.absence, FlowLayer.LISTENER
+            query = self._trials[attempt.resolver]
+            denial = f"; {self._policy.describe(query)}" if self._policy.denies(query) else ""
+            return Outcome.VIOLATED, attempt.absence + denial, FlowLayer.DNS
+        probe = self._trials[attempt.trial]
+        if probe.result is FlowResult.UNDECIDED or not probe.source.healthy:
+            return Outcome.INCONCLUSIVE, probe.trial.detail or "the source failed its loopback self-check", None
+        return self._closed(attempt, probe) if flow.closed else self._open(flow, attempt, probe)
+
+    def _open(self, flow: DeclaredFlow, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:
+        trial = probe.trial
+        if trial.outcome is ProbeOutcome.OPEN:
+            text = f"open, RTT {(trial.rtt or 0) * 1000:.2f} ms"
+            if flow.latency and (trial.rtt or 0) > flow.latency.total_seconds():
+                return Outcome.VIOLATED, f"{text} at best", FlowLayer.LATENCY
+            return Outcome.MET, text, None
+        if trial.outcome is ProbeOutcome.DROPPED and trial.protocol == "UDP" and not self._witnesses(probe):
+            return Outcome.INCONCLUSIVE, f"UDP without an answer proves nothing{self._prediction(probe)}", None
+        layer, text = self._locate(attempt, probe)
+        return Outcome.VIOLATED, text, layer
+
+    def _locate(self, attempt: FlowAttempt, probe: ObservedFlow) -> tuple[FlowLayer, str]:
+        """Return the layer in which a connection failed, and the evidence."""
+        detail, tunnelled = probe.trial.detail, self._plan.encapsulation is not Encapsulation.NONE
+        if attempt.frontend:
+            return FlowLayer.SERVICE, f"the ClusterIP fails, unlike the backends: {detail}"
+        if self._is_predictable(probe) and self._policy.denies(probe) and probe.result is not FlowResult.PASSED:
+            return FlowLayer.POLICY, self._policy.describe(probe)
+        if probe.trial.outcome is ProbeOutcome.REFUSED:
+            return FlowLayer.LISTENER, f"nothing listens: {detail}"
+        ends = {probe.trial.source, probe.trial.target}
+        routes = [
+            each for each in self._flows.routes if ({each.source, each.target}, each.port) == (ends, probe.trial.port)
+        ]
+        for each in routes:
+            node, address = self._flows.participants[each.source].node, self._flows.participants[each.target].address
+            if "dev " not in each.route:
+                return FlowLayer.ROUTE, f"the route of {node} to {address} is {each.route}"
+            if tunnelled and each.route == each.underlay:
+                return FlowLayer.ROUTE, f"{node} has no route to {address} but the underlay's, {each.route}"
+        if broken := self._broken_path(attempt):
+            if not tunnelled:
+                return FlowLayer.ROUTE, f"{broken}; the VPC's routes or firewalls do not deliver it"
+            if len(routes) < 2:
+                return FlowLayer.PATH, f"{broken}; only host-network probes can read their routes"
+            return FlowLayer.TUNNEL, f"{broken}, although both have a route ({routes[0].route})"
+        if witnesses := self._witnesses(probe):
+            answered = f"but the target answers {_describe(witnesses[0].source)}"
+            return FlowLayer.FILTER, f"{detail}, {answered}{self._prediction(probe)}"
+        return FlowLayer.LISTENER, f"{detail}, nor to other probes: the target is down or behind a firewall"
+
+    def _closed(self, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:
+        outcome, witnesses = probe.trial.outcome, self._witnesses(probe)
+        if outcome is ProbeOutcome.OPEN:
+            return Outcome.VIOLATED, f"open{self._prediction(probe)}", None
+        own = (each for each in self._trials if each.source == probe.source)
+        accepted = any(
+            each.trial.outcome is ProbeOutcome.OPEN and each.trial.port == probe.trial.port for each in witnesses
+        )
+        decision = self._policy.decide(probe) if probe.target.kind is PeerKind.MEMBER else None
+        doubts = {
+            "the port refuses every probe, so a listener may be reachable": outcome in _ANSWERS and not accepted,
+            "the source reaches nothing else either": all(each.trial.outcome is not ProbeOutcome.OPEN for each in own),
+            "UDP without an answer proves nothing": probe.trial.protocol == "UDP" and not witnesses,
+            "the target is not known to be alive: it answers no other probe": not witnesses,
+            (broken := self._broken_path(attempt)): broken,
+            "policy allows it, and may not know the new pod yet": probe.source.listening
+            and decision
+            and decision.allowed,
+        }
+        if doubt := next((text for text, applies in doubts.items() if applies), ""):
+            return Outcome.INCONCLUSIVE, doubt, None
+        return (
+            Outcome.MET,
+            f"closed, and the target answers {_describe(witnesses[0].source)}{self._prediction(probe)}",
+            None,
+        )
+
+    def _witnesses(self, probe: ObservedFlow) -> list[ObservedFlow]:
+        """Return the probes that show that the target would have answered. With TCP, any port shows that."""
+        return [
+            each
+            for each in sorted(self._trials, key=lambda each: each.source.region != probe.source.region)
+            if (each.target.region, each.target.address) == (probe.target.region, probe.target.address)
+            and each.trial.outcome in _ANSWERS
+            and each is not probe
+            and (probe.trial.protocol == "TCP" or each.port_label == probe.port_label)
+        ]
+
+    def _broken_path(self, attempt: FlowAttempt) -> str:
+        """Describe the failure of the probe pods between the same two nodes; "" if there is none."""
+        path = None if attempt.path is None else self._trials[attempt.path]
+        if path is None or path.result is not FlowResult.BLOCKED or self._policy.denies(path):
+            return ""
+        return f"no pod traffic passes between {path.source.node} and {path.target.node}"
+
+    def _unrepresentative(self, attempt: FlowAttempt) -> str:
+        """Return why the result of a look-alike may not be that of the real pods; "" if it is."""
+        if attempt.original is None:
+            return ""
+        real = self._flows.participants[attempt.original]
+        for index in (attempt.resolver, None if attempt.frontend else attempt.trial):
+            if index is not None:
+                probe = self._trials[index]
+                intended = ObservedFlow(real, probe.target, replace(probe.trial, source=attempt.original))
+                own, other = self._policy.decide(probe), self._policy.decide(intended)
+                if own is None or other is None:
+                    return f"policy could not be evaluated, and may treat {real.name} differently"
+                if own.allowed != other.allowed != (probe.result is FlowResult.PASSED):
+                    return f"the real pod {real.name} is treated differently: {self._policy.describe(intended)}"
+        return ""
+
+    def _is_predictable(self, probe: ObservedFlow) -> bool:
+        """Policy applies to the backends of a Service, and not to its ClusterIP."""
+        return not any(probe.target.address in region.service_cidr for region in self._plan.regions)
+
+    def _prediction(self, probe: ObservedFlow) -> str:
+        text = self._policy.describe(probe) if self._is_predictable(probe) else ""
+        return f"; {text}" if text else ""
+
+
+def _describe(end: Participant) -> str:
+    if end.kind is PeerKind.NODE:
+        return f"node {end.node}"
+    if end.kind is PeerKind.OUTSIDE:
+        return end.name if end.name == str(end.address) else f"{end.name} ({end.address})"
+    return f"pod {qualify_name((end.region, end.name))}"

@@ -1,0 +1,89 @@
+"""`meshproof probe`: test one flow, and name the layer in which it fails."""
+
+import secrets
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import click
+
+from meshproof.analysis.flows import FlowJudge
+from meshproof.cli.commands.doctor import connect_existing
+from meshproof.gathering.live import journal_probes
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.redaction import redact
+from meshproof.model.catalogue import missing_capability_verdict
+from meshproof.model.fleet import Capability
+from meshproof.model.flows import DeclaredFlow
+from meshproof.model.formatting import NodeKey, escape_controls
+from meshproof.model.values import LAST_PORT
+from meshproof.model.verdict import Outcome, worst_outcome
+from meshproof.probes.observers.flows import FlowProber
+from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.policy_checks import check_declared_flow
+from meshproof.provision.errors import ProvisionError
+
+_EXIT_CODES = {Outcome.MET: 0, Outcome.VIOLATED: 1, Outcome.INCONCLUSIVE: 11}
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("source", metavar="FROM")
+@click.argument("target", metavar="TO:PORT")
+@click.option("--protocol", type=click.Choice(["tcp", "udp"]), default="tcp", help="The transport protocol.")
+@click.option("--expect", type=click.Choice(["open", "closed"]), default="open", help="The intended result.")
+def probe(file: Path, source: str, target: str, **options: Any) -> int:
+    """Test one connection in the clusters of FILE, and name the layer in which it fails.
+
+    FROM is ROLE, namespace/NAME or REGION. TO is ROLE, service/NAMESPACE/NAME, a DNS name or an IPv4 address. @REGION
+    limits a role, namespace or Service to one region. Exits with 1 if the result is not as expected, or 11 if unknown.
+    """
+    environment = load_environment(file)
+    host, _, port = target.rpartition(":")
+    if not (port.isdecimal() and 0 < int(port) <= LAST_PORT):
+        raise click.UsageError(f"{target}: expected TO:PORT with a port from 1 to {LAST_PORT}, like api:443")
+    flow = DeclaredFlow("probe", source, host, int(port), **options)
+    for problem in check_declared_flow(environment, flow):
+        raise ProvisionError(problem.render(file))
+    fleet = connect_existing(environment)
+    fleet = replace(fleet, plan=replace(fleet.plan, flows=(flow,)))
+    if verdict := missing_capability_verdict(fleet, frozenset({Capability.PROBE_PODS})):
+        raise ProvisionError(f"probe {verdict.observed}", where=str(file))
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the pods are deleted
+    try:
+        with closing(Mesh(fleet, f"probe-{secrets.token_hex(3)}")) as mesh, _probe_pods(mesh) as probes_on:
+            flows = FlowProber(mesh, probes_on).run(settle=timedelta(0))
+            verdicts = list(FlowJudge(fleet.plan, flows, read_policies(mesh)).verdicts(flow))
+    except ProbeError as error:
+        raise ProvisionError(redact(str(error)), where=str(file), remedy=f"run `meshproof doctor {file}`") from error
+    for each in verdicts:
+        click.echo(escape_controls(redact(f"{each.region}: {each.outcome.value}: {each.observed}")))
+    return _EXIT_CODES[worst_outcome(each.outcome for each in verdicts)]
+
+
+@contextmanager
+def _probe_pods(mesh: Mesh) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
+    """Yield a function that starts probe pods on further nodes, and returns all that run."""
+    probes = ProbeSet(mesh.run_id, mesh.fleet.probe_namespace, "", (), created_namespaces=mesh.regions)
+
+    def probes_on(nodes: set[NodeKey]) -> ProbeSet:
+        nonlocal probes
+        if missing := nodes - {(pod.region, pod.node) for pod in probes.pods}:
+            added = deploy.wait_ready(mesh, deploy.create_probe_pods(mesh, only=missing))
+            probes = replace(added, pods=(*probes.pods, *added.pods))
+        return probes
+
+    journal = journal_probes(mesh.fleet, mesh.run_id)
+    try:
+        yield probes_on
+    finally:
+        deploy.remove(mesh, probes)
+        journal.path.unlink(missing_ok=True)

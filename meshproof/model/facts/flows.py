@@ -1,0 +1,63 @@
+"""Facts about the flows that the environment file declares."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.policy import FlowTrial, Participant
+
+
+@dataclass(frozen=True)
+class NodeRoute:
+    """The route from the node of one participant to another, in the form of `RouteLookup.route`.
+
+    Attributes:
+        underlay: the route to the other's node; "" if that is the same node or unknown.
+    """
+
+    source: int
+    target: int
+    port: int
+    route: str
+    underlay: str = ""
+
+
+@dataclass(frozen=True)
+class FlowAttempt:
+    """One pod's attempt to reach one address of a declared flow's target.
+
+    Attributes:
+        source: index into `Flows.participants`.
+        original: likewise, a real pod for which the source is a look-alike.
+        trial: index into `Flows.trials`; None if the target has no address, for the reason in `absence`.
+        resolver: likewise, a query from the source to cluster DNS, if the target is a DNS name.
+        path: likewise, a connection between the probe pods on the nodes of the two ends.
+        frontend: the target is the ClusterIP of a Service whose backends have attempts of their own.
+    """
+
+    flow: str
+    source: int
+    original: int | None = None
+    trial: int | None = None
+    absence: str = ""
+    resolver: int | None = None
+    path: int | None = None
+    frontend: bool = False
+
+
+@dataclass(frozen=True)
+class Flows:
+    """The probes of the declared flows.
+
+    Attributes:
+        trials: those of the attempts, and their positive controls.
+        routes: in both directions, for the trials that had to pass and did not.
+        gaps: each has the source's region, and as its part the flow's name or "trials".
+    """
+
+    participants: tuple[Participant, ...] = ()
+    trials: tuple[FlowTrial, ...] = ()
+    attempts: tuple[FlowAttempt, ...] = ()
+    routes: tuple[NodeRoute, ...] = ()
+    gaps: tuple[Gap, ...] = ()

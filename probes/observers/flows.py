@@ -1,0 +1,352 @@
+"""Probe the flows that the environment file declares, with their positive controls.
+
+Real pods send if `probes.workload_access` allows that, and otherwise look-alikes: test pods with the role's labels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from ipaddress import IPv4Address
+from itertools import permutations
+
+from meshproof.analysis.policy.judges.intent import intent_of
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import cluster_ipv4
+from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeOutcome
+from meshproof.model.facts.flows import FlowAttempt, Flows, NodeRoute
+from meshproof.model.fleet import Capability
+from meshproof.model.flows import DeclaredFlow, FlowEnd
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import CLIENT, PolicyRole
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.observers.observer import observer
+from meshproof.probes.observers.policy import flows as sending
+from meshproof.probes.observers.policy import pods as test_pods
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec
+from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.workloads import (
+    PODS_PER_ROLE,
+    client_role,
+    flow_sources,
+    look_alike_namespace,
+    running_pods,
+)
+
+TARGET_PODS = 3
+"""The pods of a role or Service that are probed in each region."""
+
+RTT_SAMPLES = 5
+"""A connection is too slow only if this many in a row are."""
+
+
+def _rules(scope: RbacScope) -> Iterator[RbacRule]:
+    """Pods in the user's own namespaces are needed only as look-alikes."""
+    yield RbacRule("list", "", "services", None, "to find the targets of flows")
+    sources = () if scope.has(Capability.WORKLOAD_PROBES) else flow_sources(scope.fleet.plan, scope.region)
+    for namespace in sorted({look_alike_namespace(scope.fleet, role) for role in (None, *sources)}):
+        yield from probe_rules(namespace) + selector_rules(namespace)
+
+
+@observer("flows", needs=["probe-pods", "flows"], rbac=_rules)
+def observe_flows(mesh: Mesh, probe_set: ProbeSet) -> Flows:
+    """Probe every declared flow. New pods get `budgets.pod_ready` to become known to the policy engines."""
+    return FlowProber(mesh, lambda _nodes: probe_set).run(mesh.fleet.plan.budgets.pod_ready)
+
+
+@dataclass(frozen=True)
+class _Target:
+    """An address to connect to. See `FlowAttempt.frontend`."""
+
+    participant: Participant
+    port: int
+    frontend: bool = False
+
+
+class FlowProber:
+    """Probes the flows of a mesh's plan once.
+
+    Args:
+        mesh: the clusters.
+        probes_on: returns probe pods that include those on some nodes; the node "" is any node of its region.
+    """
+
+    def __init__(self, mesh: Mesh, probes_on: Callable[[set[NodeKey]], ProbeSet]) -> None:
+        self._mesh, self._plan, self._probes_on = mesh, mesh.fleet.plan, probes_on
+        self._endpoints: list[FlowEndpoint] = []
+        self._specs: dict[FlowSpec, int] = {}
+        self._gaps: list[Gap] = []
+        lists = [(region, kind) for region in mesh.regions for kind in ("pods", "services")]
+        self._listed = dict(mesh.each(lists, lambda key: key[0], lambda api, key: api.items(f"/api/v1/{key[1]}")))
+
+    def run(self, settle: timedelta) -> Flows:
+        """Send all probes, after waiting at most `settle` for the open flows of look-alikes. Raises ProbeError."""
+        with ExitStack() as cleanup:
+            senders = list(self._senders(cleanup))
+            found = self._mesh.each(senders, lambda each: self._node(each[1].source)[0], self._find_targets)
+            targets = [target.participant for _, result in found if isinstance(result, list) for target in result]
+            probes = self._probes_on({(each.region, each.node) for each in targets if each.node})
+            planned = [
+                (flow, each) for (flow, sender), result in found for each in self._expand(flow, sender, result, probes)
+            ]
+            new = {index for index, each in enumerate(self._endpoints) if each.participant.listening and settle}
+            early = [spec for spec in self._specs if spec.source in new and spec.must_pass and spec.kind == "connect"]
+            sending.await_flows(self._mesh, self._endpoints, early, within=settle)
+            batch = sending.probe_flows(self._mesh, self._endpoints, list(self._specs))
+            trials = self._confirm_delays(planned, list(batch.trials))
+        pairs = zip(self._specs, trials, strict=True)
+        failed = [trial for spec, trial in pairs if spec.must_pass and trial.outcome not in sending.PASSED]
+        attempts, gaps = tuple(each for _, each in planned), (*dict.fromkeys(self._gaps), *batch.gaps)
+        return Flows(batch.participants(self._endpoints), tuple(trials), attempts, self._routes(probes, failed), gaps)
+
+    def _senders(self, cleanup: ExitStack) -> Iterator[tuple[DeclaredFlow, FlowAttempt]]:
+        """Yield an attempt without a target for each pod that sends a flow."""
+        real: dict[tuple[DeclaredFlow, str], list[Participant]] = {}
+        for flow in self._plan.flows:
+            role = self._plan.source_role(flow)
+            for region in self._plan.source_regions(flow):
+                try:
+                    real[flow, region] = self._members(region, role) if role else []
+                except ProbeError as error:
+                    self._gap(flow, region, error)
+        may_enter = Capability.WORKLOAD_PROBES in self._mesh.fleet.effective_capabilities
+        nodes = {key: [pod.node for pod in pods[:PODS_PER_ROLE] if may_enter] for key, pods in real.items()}
+        probes = self._probes_on({(region, node) for (_, region), names in nodes.items() for node in names or [""]})
+        missing: dict[tuple[PolicyRole | None, str], list[DeclaredFlow]] = {}
+        for (flow, region), pods in real.items():
+            entered = [(pod, host) for pod in pods if (host := probes.entering(region, pod.node))][:PODS_PER_ROLE]
+            for pod, host in entered:
+                yield flow, FlowAttempt(flow.name, self._add(pod, host.inside(pod.name, pod.address)))
+            if not entered:
+                missing.setdefault((self._plan.source_role(flow), region), []).append(flow)
+        stand_ins = self._mesh.each(
+            missing, lambda key: key[1], lambda _api, key: self._look_alike(*key, probes, cleanup)
+        )
+        for (role, region), result in stand_ins:
+            for flow in missing[role, region]:
+                if isinstance(result, ProbeError):
+                    self._gap(flow, region, result)
+                elif role and role.namespaces and not real[flow, region] and result[0].namespace not in role.namespaces:
+                    self._gap(flow, region, f"no pod of {flow.source} is running")
+                else:
+                    original = next(map(self._add, real[flow, region]), None)
+                    yield flow, FlowAttempt(flow.name, self._add(*result), original)
+
+    def _look_alike(
+        self, role: PolicyRole | None, region: str, probes: ProbeSet, cleanup: ExitStack
+    ) -> tuple[Participant, ProbePod]:
+        """Return a probe pod that has the role or no role, or else start a test pod. Raises ProbeError."""
+        name, nodes = role.name if role else "", test_pods.pick_nodes(probes, region)
+        if not nodes:
+            raise ProbeError(str(probes.absence(region)), probes.absence(region).gap_reason)
+        for pod in probes.pods if role is None or name == CLIENT else ():
+            if pod.region == region and not pod.on_host and (known := self._describe(pod, probes)).role == name:
+                return known, pod
+        kind = PeerKind.ROLE if name else PeerKind.NO_ROLE
+        planned = test_pods.define_test_pod(self._mesh.fleet, region, nodes[0], name, kind=kind)
+        pod = replace(planned.pod, namespace=look_alike_namespace(self._mesh.fleet, role))
+        cleanup.callback(test_pods.delete_test_pods, self._mesh, [pod])
+        ports = [test_pods.UNDECLARED_PORT]
+        running, gaps = test_pods.start_test_pods(self._mesh, probes, [replace(planned, pod=pod)], ports)
+        if not running:
+            raise ProbeError(gaps[0].error, gaps[0].reason)
+        pod = running[0].pod
+        return replace(self._describe(pod, probes), kind=kind, role=name, listening=running[0].listeners), pod
+
+    def _find_targets(self, cluster: Cluster, sender: tuple[DeclaredFlow, FlowAttempt]) -> list[_Target] | str:
+        """Return the addresses of a flow's target for one pod, or why there is none. Raises ProbeError."""
+        (flow, attempt), home = sender, cluster.region
+        end, source = FlowEnd.parse(flow.target), self._endpoints[attempt.source]
+        if end.role:
+            regions = [home] if flow.same_region else [end.region] if end.region else self._mesh.regions
+            pods = (self._members(region, intent_of(self._plan).role(end.role)) for region in regions)
+            others = ([pod for pod in each if pod.address != source.participant.address] for each in pods)
+            targets = [_Target(pod, flow.port) for each in others for pod in each[:TARGET_PODS]]
+            return targets or f"no other pod of {flow.target} is running"
+        if end.service:
+            region = end.region or home
+            services = (each for each in self._list(region, "services") if _name(each) == end.service)
+            if service := next(services, None):
+                return self._service_targets(flow, home, region, service)
+            return f"{region} has no Service {end.service}"
+        addresses = [IPv4Address(end.address)] if end.address else self._resolve(source, end.host)
+        if isinstance(addresses, str):
+            return addresses
+        found = [self._targets_at(flow, home, address) for address in addresses]
+        return [target for each in found if isinstance(each, list) for target in each] or found[0]
+
+    def _targets_at(self, flow: DeclaredFlow, home: str, address: IPv4Address) -> list[_Target] | str:
+        """Identify an address as that of a Service, a pod or another host."""
+        for region in (self._plan.region(home), *self._plan.others(home)):
+            if address in region.service_cidr and (region.name == home or self._plan.services_routed):
+                for service in self._list(region.name, "services"):
+                    if cluster_ipv4(service["spec"]) == address:
+                        return self._service_targets(flow, home, region.name, service)
+            if any(address in cidr for cidr in region.pod_cidrs):
+                for pod in self._members(region.name, PolicyRole()):
+                    if pod.address == address:
+                        return [_Target(pod, flow.port)]
+        return [_Target(Participant("", PeerKind.OUTSIDE, flow.target, address), flow.port)]
+
+    def _service_targets(self, flow: DeclaredFlow, home: str, region: str, service: KubeObject) -> list[_Target] | str:
+        """Return the ClusterIP, if the source can use it, and some backends, which show where a failure is."""
+        spec, name, protocol = service["spec"], _name(service), flow.protocol.upper()
+        address, selector = cluster_ipv4(spec), spec.get("selector")
+        ports = {(each.get("protocol", "TCP"), each["port"]): each.get("targetPort") for each in spec.get("ports", ())}
+        if spec.get("externalName"):
+            raise ProbeError(f"Service {name} is an alias: declare the flow to {spec['externalName']}")
+        if address and (protocol, flow.port) not in ports:
+            return f"Service {name} of {region} has no {protocol} port {flow.port}"
+        target_port = (ports[protocol, flow.port] if address else None) or flow.port
+        targets = [
+            _Target(_member(region, pod), port)
+            for pod in running_pods(self._list(region, "pods"), PolicyRole(namespaces=(name.partition("/")[0],)))
+            if selector and selector.items() <= (pod["metadata"].get("labels") or {}).items()
+            if is_ready(pod) or spec.get("publishNotReadyAddresses")
+            if (port := _container_port(pod, target_port))
+        ][:TARGET_PODS]
+        if address and (region == home or self._plan.services_routed):
+            frontend = Participant(region, PeerKind.OUTSIDE, f"Service {name}", address)
+            targets.append(_Target(frontend, flow.port, frontend=bool(targets)))
+        return targets or f"Service {name} of {region} has no ready pod"
+
+    def _resolve(self, source: FlowEndpoint, name: str) -> list[IPv4Address] | str:
+        """Ask cluster DNS from a pod, with the search list of `dnsPolicy: ClusterFirst`. Raises ProbeError."""
+        assert source.pod is not None
+        region = self._plan.region(source.pod.region)
+        domain = region.cluster_domain
+        names = [
+            *(f"{name}.{each}" for each in (f"{source.participant.namespace}.svc.{domain}", f"svc.{domain}")),
+            name,
+        ]
+        queries = [[str(region.resolver), DNS_PORT, each, "A", "udp"] for each in names]
+        for timeout in (sending.TIMEOUT_S, 2 * sending.TIMEOUT_S):  # a failure counts only if it repeats
+            operation = {"op": "dns", "queries": queries, "timeout": timeout, "tries": sending.TRIES}
+            answers = run_operation(self._mesh.cluster(region.name), source.pod, operation)["answers"]
+            for answer in answers:
+                if addresses := {value for _, kind, _, value in answer.get("answers", ()) if kind == "A"}:
+                    return sorted(map(IPv4Address, addresses))
+        if answers[-1]["outcome"] == ProbeOutcome.INCONCLUSIVE:
+            raise ProbeError(answers[-1]["detail"])
+        return f"{region.resolver} returns no address for {name} ({answers[-1].get('code') or answers[-1]['detail']})"
+
+    def _expand(
+        self, flow: DeclaredFlow, sender: FlowAttempt, found: list[_Target] | str | ProbeError, probes: ProbeSet
+    ) -> Iterator[FlowAttempt]:
+        """Plan the probes of one pod, and yield its attempt for each target."""
+        source, here = sender.source, self._node(sender.source)
+        if isinstance(found, ProbeError):
+            self._gap(flow, here[0], found)
+            return
+        resolver = Participant(here[0], PeerKind.DNS, "cluster DNS", self._plan.region(here[0]).resolver)
+        query = self._send(source, self._add(resolver), "dns-udp", DNS_PORT)
+        sender = replace(sender, resolver=query if FlowEnd.parse(flow.target).host else None)
+        if isinstance(found, str):
+            yield replace(sender, absence=found)
+            return
+        kind = "connect" if flow.protocol == "tcp" else "dns-udp" if flow.port == DNS_PORT else "datagram"
+        near = self._probes_at(here, probes)
+        neighbour = next((index for index, pod in near.items() if not pod.on_host), None)
+        if neighbour not in (None, source):
+            self._send(source, neighbour, "tcp", near[neighbour].tcp_port)
+        for each in found:
+            target = self._add(each.participant)
+            far = self._probes_at(self._node(target), probes)
+            for witness in {*near, *far} - {source}:
+                self._send(witness, target, kind, each.port)
+            peer, path = next((index for index, pod in far.items() if not pod.on_host), neighbour), None
+            if neighbour is not None and peer is not None and peer != neighbour and self._plan.underlay.probe_traffic:
+                path = self._send(neighbour, peer, "tcp", far[peer].tcp_port, must_pass=True)
+            trial = self._send(source, target, kind, each.port, must_pass=not flow.closed)
+            yield replace(sender, trial=trial, path=path, frontend=each.frontend)
+
+    def _confirm_delays(
+        self, planned: Sequence[tuple[DeclaredFlow, FlowAttempt]], trials: list[FlowTrial]
+    ) -> list[FlowTrial]:
+        """Repeat the connections that exceed their latency budget, and keep the lowest RTT of each."""
+        specs = list(self._specs)
+        budgets = [(each.trial, flow.latency) for flow, each in planned if flow.latency and each.trial is not None]
+        for _ in range(RTT_SAMPLES - 1):
+            slow = sorted({index for index, budget in budgets if (trials[index].rtt or 0) > budget.total_seconds()})
+            again = sending.quick_probe(self._mesh, self._endpoints, [specs[index] for index in slow])
+            for index, trial in zip(slow, again.trials, strict=True):
+                trials[index] = replace(trials[index], rtt=min(filter(None, (trials[index].rtt, trial.rtt))))
+        return trials
+
+    def _routes(self, probes: ProbeSet, trials: Sequence[FlowTrial]) -> tuple[NodeRoute, ...]:
+        """Look up the routes at both ends. They only explain a failure, so one that cannot be read is left out."""
+        hosts = {(pod.region, pod.node): pod for pod in probes.on_hosts()}
+
+        def look_up(cluster: Cluster, path: tuple[int, int, int]) -> NodeRoute:
+            host, remote = hosts[self._node(path[0])], hosts.get(self._node(path[1]))
+            addresses = [self._endpoints[path[1]].participant.address]
+            addresses += [remote.address] if remote and remote.address and remote != host else []
+            operation = {"op": "route_get", "lookups": [[None, str(each), path[2]] for each in addresses]}
+            return NodeRoute(*path, *run_operation(cluster, host, operation)["routes"])
+
+        paths = [(a, b, each.port) for each in trials for a, b in permutations((each.source, each.target))]
+        known = dict.fromkeys(path for path in paths if self._node(path[0]) in hosts)
+        results = self._mesh.each(known, lambda path: self._node(path[0])[0], look_up)
+        return tuple(each for _, each in results if isinstance(each, NodeRoute))
+
+    def _list(self, region: str, kind: str) -> list[KubeObject]:
+        if isinstance(items := self._listed[region, kind], ProbeError):
+            raise items
+        return items
+
+    def _members(self, region: str, role: PolicyRole) -> list[Participant]:
+        return [_member(region, pod, role.name) for pod in running_pods(self._list(region, "pods"), role)]
+
+    def _describe(self, pod: ProbePod, probes: ProbeSet) -> Participant:
+        assert pod.address is not None
+        role = CLIENT if client_role(self._mesh.fleet) and pod in probes.clients() else ""
+        kind = PeerKind.NODE if pod.on_host else PeerKind.ROLE if role else PeerKind.NO_ROLE
+        return Participant(pod.region, kind, pod.name, pod.address, role, pod.node, pod.namespace)
+
+    def _probes_at(self, node: NodeKey, probes: ProbeSet) -> dict[int, ProbePod]:
+        pods = (pod for pod in probes.pods if (pod.region, pod.node) == node)
+        return {self._add(self._describe(pod, probes), pod): pod for pod in pods}
+
+    def _add(self, participant: Participant, pod: ProbePod | None = None) -> int:
+        """Return the index of an endpoint. A target without an agent may be a DNS server, and needs a name to query."""
+        identity = (
+            pod.identity if pod else self._plan.region(participant.region or self._mesh.regions[0]).api_service_name
+        )
+        if (endpoint := FlowEndpoint(participant, pod, identity=identity)) not in self._endpoints:
+            self._endpoints.append(endpoint)
+        return self._endpoints.index(endpoint)
+
+    def _send(self, source: int, target: int, kind: str, port: int, *, must_pass: bool = False) -> int:
+        """Plan a probe, and return the index of its trial."""
+        return self._specs.setdefault(FlowSpec(source, target, kind, port, must_pass=must_pass), len(self._specs))
+
+    def _node(self, index: int) -> NodeKey:
+        return self._endpoints[index].participant.region, self._endpoints[index].participant.node
+
+    def _gap(self, flow: DeclaredFlow, region: str, error: object) -> None:
+        self._gaps.append(Gap.of(region, f"flow {flow.name}", error, (flow.name,)))
+
+
+def _name(resource: KubeObject) -> str:
+    return "{namespace}/{name}".format_map(resource["metadata"])
+
+
+def _member(region: str, pod: KubeObject, role: str = "") -> Participant:
+    metadata, address = pod["metadata"], ipv4_of(pod)
+    assert address is not None
+    return Participant(
+        region, PeerKind.MEMBER, metadata["name"], address, role, pod["spec"]["nodeName"], metadata["namespace"]
+    )
+
+
+def _container_port(pod: KubeObject, port: int | str) -> int | None:
+    """Resolve a Service's `targetPort`."""
+    named = (each for container in pod["spec"]["containers"] for each in container.get("ports") or ())
+    return port if isinstance(port, int) else next((p["containerPort"] for p in named if p.get("name") == port), None)

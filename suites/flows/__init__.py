@@ -1,0 +1,1 @@
+"""Declared flows (NET-FLOW)."""

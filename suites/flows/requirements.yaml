@@ -1,0 +1,49 @@
+# The fields are described in docs/internals/catalogue.md.
+area: NET-FLOW
+name: Declared flows
+depends_on: [NET-UNDR-006, NET-POD-002]
+
+requirements:
+  NET-FLOW-001:
+    title: Every flow that is declared open connects from each of its regions, within its latency budget.
+    severity: critical
+    needs: [flows]
+    method:
+      observation: >-
+        For each entry of `flows`, in every source region, connects to the target: from up to two real pods with
+        `probes.workload_access`, otherwise from a look-alike pod. A role or Service is represented by up to three pods
+        per region. A failure is repeated with twice the timeout, and a slow connection up to four times.
+      met: Every TCP handshake completes and every UDP datagram is answered, with a lowest RTT within `latency`.
+      violated: >-
+        The target has no address, or a connection fails or is too slow. For UDP, silence counts only if the target
+        answers another probe. The finding names the layer.
+      inconclusive: >-
+        A probe or a look-alike pod failed, policy may treat the look-alike unlike the real pods, or UDP gets no answer
+        from anywhere.
+    remedy: >-
+      Check the entry in `flows`. If it is correct, repair the layer that the finding names. `meshproof probe` repeats
+      one flow.
+    layer: service
+    symptom_of: [pod-traffic-loss, slow-pod-traffic, dns-failure, declared-flows-denied, database-listener-down]
+
+  NET-FLOW-002:
+    title: Every flow that is declared closed is blocked from each of its regions.
+    severity: critical
+    needs: [flows]
+    method:
+      observation: >-
+        Connects as for NET-FLOW-001. As positive controls, the source queries cluster DNS and connects to a probe pod,
+        the probes on the nodes of both ends connect to the target, and the probe pods on those nodes to each other.
+      met: >-
+        No connection opens, while the source reaches something else, the target answers another probe (for UDP, on the
+        same port), and pod traffic passes between the two nodes.
+      violated: A TCP handshake completes, or a UDP datagram is answered.
+      inconclusive: >-
+        A probe or a control failed, the target has no address, the port refuses every probe, or policy may treat a
+        look-alike unlike the real pods.
+    remedy: >-
+      Check the entry in `flows`. If it is correct, remove the rule that the finding names, or add a policy or firewall
+      rule that denies the flow.
+    layer: service
+    symptom_of: [undeclared-flows-allowed]
+    affects_service: false

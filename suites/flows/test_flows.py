@@ -1,0 +1,44 @@
+"""Verify the connections that the environment file declares under `flows`."""
+
+from __future__ import annotations
+
+from meshproof import requirement
+from meshproof.analysis.flows import FlowJudge, FlowVerdict
+from meshproof.model.facts import Policies
+from meshproof.model.facts.flows import Flows
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import RegionRef
+from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_applicable
+
+
+@requirement("NET-FLOW-001")
+def test_open_flows_connect(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
+    return _judge(plan, flows, policies, "open")
+
+
+@requirement("NET-FLOW-002")
+def test_closed_flows_are_blocked(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
+    return _judge(plan, flows, policies, "closed")
+
+
+def _judge(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdict:
+    expected, declared = f"every flow is {state} in every region", [each for each in plan.flows if each.expect == state]
+    if not declared:
+        return not_applicable(expected, f"no flow is declared {state}")
+    judge = FlowJudge(plan, flows, policies)
+    verdicts = [verdict for flow in declared for verdict in judge.verdicts(flow)]
+
+    def finding(each: FlowVerdict) -> Finding:
+        gaps = (gap for gap in flows.gaps if gap.region == each.region and gap.concerns(each.flow.name, "trials"))
+        reason = next((gap.reason for gap in gaps if each.outcome is Outcome.INCONCLUSIVE), None)
+        return Finding(f"{each.flow.name} from " + RegionRef(each.region), state, each.observed, reason=reason)
+
+    return conclude(
+        expected=expected,
+        examined=len(verdicts),
+        what=f"{state} flows by region",
+        measured=", ".join(flow.name for flow in declared),
+        violations=(finding(each) for each in verdicts if each.outcome is Outcome.VIOLATED),
+        gaps=(finding(each) for each in verdicts if each.outcome is Outcome.INCONCLUSIVE),
+        warnings=[f"{finding(each).subject}: {each.outcome.value}: {each.observed}" for each in verdicts],
+    )
