@@ -21,7 +21,7 @@ _NO_SESSION = "the server answered, but is starting, is draining or has lost quo
 
 @requirement("DB-FORM-018")
 def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-018: verify that every region's SQL endpoint accepts connections."""
+    """Verify that every region's SQL endpoint accepts connections."""
     public = database_of(plan).public_service
     gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] == public]
     gateways = gateways or list(database.gateways)  # database.access.addresses may replace the Services
@@ -53,7 +53,7 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-011")
 def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-011: verify that clients in every region can write, and at once read the other regions' writes."""
+    """Verify that clients in every region can write, and at once read the other regions' writes."""
     violations: list[Finding] = []
     gaps = gap_findings(database.gaps, "gateways", "cross_region_reads")
     operations: tuple[tuple[str, Callable[[Gateway], bool | None]], ...] = (

@@ -40,7 +40,7 @@ _SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")
 
 @requirement("DB-FORM-007")
 def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
-    """DB-FORM-007: verify that every join list has only database nodes and covers all regions."""
+    """Verify that every join list has only database nodes and covers all regions."""
     expected = "every join list leads to database nodes only, and to several of each region that has several"
     if is_stand_in(database):
         return not_applicable(expected, stand_in_lacks("join list: its members use etcd for discovery"))

@@ -36,7 +36,7 @@ SHUTDOWN_OFFSET_FRACTION = 0.8
 
 @requirement("DB-FORM-001")
 def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-001: verify that every region has the planned number of live nodes."""
+    """Verify that every region has the planned number of live nodes."""
     expected = f"live nodes in {len(plan.regions)} regions, {describe_replicas(plan)}"
     names = [region.name for region in plan.regions]
     current = current_nodes(plan, database)
@@ -92,7 +92,7 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-010")
 def test_every_node_is_connected_to_every_other(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-010: verify the connections between database nodes."""
+    """Verify the connections between database nodes."""
     nodes = {node.name: node for node in database.nodes}
     known = {(link.source, link.target): link for link in database.links}
     pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
@@ -153,7 +153,7 @@ def gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
 
 @requirement("DB-FORM-002")
 def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-002: verify that all regions report the same cluster ID."""
+    """Verify that all regions report the same cluster ID."""
     ids: defaultdict[str, list[str]] = defaultdict(list)
     for gateway in database.gateways:
         if gateway.cluster and gateway.region not in ids[gateway.cluster]:
@@ -181,7 +181,7 @@ def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Ver
 
 @requirement("DB-FORM-003")
 def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-003: verify the region tier of every node's locality and the cluster's list of regions."""
+    """Verify the region tier of every node's locality and the cluster's list of regions."""
     names = [region.name for region in plan.regions]
     violations = []
     nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
@@ -220,7 +220,7 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-008")
 def test_nodes_advertise_fqdn(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-008: verify that every node advertises its pod's FQDN."""
+    """Verify that every node advertises its pod's FQDN."""
     names = [member.name for member in planned_members(plan, database.pods)]
     port = database_of(plan).rpc_port
     violations, gaps = [], gap_findings(database.gaps, "nodes") + gossip_gaps(plan, database)
@@ -259,7 +259,7 @@ def test_nodes_advertise_fqdn(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-022")
 def test_clock_offsets_are_below_limit(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-022: verify that clock offsets are below the shutdown threshold, or else the budget."""
+    """Verify that clock offsets are below the shutdown threshold, or else the budget."""
     gaps = gap_findings(database.gaps, "nodes", "maximum_offset")
     limit, basis = plan.budgets.clock_offset.total_seconds(), "the clock offset budget"
     if database.maximum_offset is not None:

@@ -39,7 +39,7 @@ def test_survival_goals(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-013")
 def test_no_range_is_under_replicated(database: Database) -> Verdict:
-    """DB-FORM-013: verify that no range is under-replicated or unavailable."""
+    """Verify that no range is under-replicated or unavailable."""
     expected = "no range is under-replicated or unavailable"
     if is_stand_in(database):
         return not_applicable(expected, stand_in_lacks("ranges"))
@@ -76,7 +76,7 @@ def test_no_range_is_under_replicated(database: Database) -> Verdict:
 
 @requirement("DB-FORM-014")
 def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-014: verify that replicas span the regions and tolerate the loss of any one."""
+    """Verify that replicas span the regions and tolerate the loss of any one."""
     database = database if has_primary(database) else by_actual_region(plan, database)
     min_regions = min(MIN_REGIONS, len(plan.regions))
     zonal = {goal.database for goal in database.goals if goal.goal == ZONE} - set(database_of(plan).must_survive)

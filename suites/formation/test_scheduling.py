@@ -39,7 +39,7 @@ LENIENT_S = 5
 
 @requirement("DB-FORM-004")
 def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
-    """DB-FORM-004: verify that every region has the planned number of Ready pods, which pass their health checks."""
+    """Verify that every region has the planned number of Ready pods, which pass their health checks."""
     unobserved = {gap.region for gap in workloads.gaps if gap.concerns("stateful_sets", "pods")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
     healthy: dict[tuple[str, str], bool] = {}
@@ -109,7 +109,7 @@ def _readiness_finding(
 
 @requirement("DB-FORM-015")
 def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-015: verify that no two database pods share a node."""
+    """Verify that no two database pods share a node."""
     pods_by_node: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for pod in workloads.pods:
         if pod.node:
@@ -139,7 +139,7 @@ def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict
 
 @requirement("DB-FORM-017")
 def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-017: verify that every region has allocatable capacity for its database pods."""
+    """Verify that every region has allocatable capacity for its database pods."""
     database = database_of(plan)
     pods, capacities = _by_region(workloads.pods), _by_region(workloads.capacities)
     violations: list[Finding] = []
@@ -207,7 +207,7 @@ def _count_fitting_pods(capacities: Iterable[NodeCapacity], cpu: int, memory: in
 
 @requirement("DB-FORM-020")
 def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-020: verify that a PodDisruptionBudget limits evictions to one database pod per region."""
+    """Verify that a PodDisruptionBudget limits evictions to one database pod per region."""
     pods = _by_region(workloads.pods)
     gaps = gap_findings(workloads.gaps, "budgets", "pods")
     unobserved = {gap.region for gap in workloads.gaps if gap.concerns("budgets", "pods")}

@@ -21,7 +21,7 @@ OFFICIAL_IMAGE = "cockroachdb/cockroach"
 
 @requirement("DB-FORM-009")
 def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Workloads) -> Verdict:
-    """DB-FORM-009: verify node versions and image tags."""
+    """Verify node versions and image tags."""
     versions: defaultdict[str, list[DatabaseNode]] = defaultdict(list)
     for node in current_nodes(plan, database):
         if node.version:

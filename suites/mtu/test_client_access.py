@@ -14,7 +14,7 @@ from meshproof.model.measurements import format_values
 
 @requirement("NET-MTU-010", needs=["database"])
 def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Verdict:
-    """NET-MTU-010: verify that large rows cross regions intact, with small rows as the control."""
+    """Verify that large rows cross regions intact, with small rows as the control."""
     reads = {read.written_in: read for read in database.large_rows}
     controls = {(read.written_in, read.read_in) for read in database.cross_region_reads if read.seen}
     violations: list[Finding] = []

@@ -42,7 +42,7 @@ DISCONNECT_CLASSES = ("08", "57")
 
 @requirement("DB-SURV-008", disruptive=True)
 def test_sessions_survive_control_plane_outage(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-008: verify that the loss of a Kubernetes control plane does not affect clients in other regions."""
+    """Verify that the loss of a Kubernetes control plane does not affect clients in other regions."""
     relevant = select_outages(outages, (OutageMode.CONTROL_PLANE,))
     return _judge(
         plan, relevant, "The loss of one Kubernetes control plane does not affect SQL clients in other regions",
@@ -52,7 +52,7 @@ def test_sessions_survive_control_plane_outage(plan: Plan, outages: Sequence[Out
 
 @requirement("DB-SURV-009", disruptive=True)
 def test_sessions_survive_routing_restart(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-009: verify that a restart of a routing control plane does not interrupt cross-region traffic."""
+    """Verify that a restart of a routing control plane does not interrupt cross-region traffic."""
     relevant = select_outages(outages, (OutageMode.ROUTING,))
     all_regions = [region.name for region in plan.regions]
     return _judge(
@@ -63,7 +63,7 @@ def test_sessions_survive_routing_restart(plan: Plan, outages: Sequence[Outage])
 
 @requirement("DB-SURV-010", disruptive=True)
 def test_healthy_regions_do_not_restart(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-010: verify that database pods in healthy regions do not restart during an outage."""
+    """Verify that database pods in healthy regions do not restart during an outage."""
     relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.CONTROL_PLANE, OutageMode.ROUTING))
     violations: list[Finding] = []
     gaps: list[Finding] = []

@@ -41,7 +41,7 @@ _SLOW_FAILOVER = "the surviving regions have no quorum, leader election is slow,
 
 @requirement("DB-SURV-001", disruptive=True)
 def test_failover_after_pod_loss(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-001: verify failover within the RTO when a region loses power or its database pods."""
+    """Verify failover within the RTO when a region loses power or its database pods."""
     relevant = select_outages(outages, PROCESS_FAILURES, regions=1)
     return _judge(
         plan, relevant, "one region loses power or its database pods", [], warnings=untested_regions(plan, relevant)
@@ -50,13 +50,13 @@ def test_failover_after_pod_loss(plan: Plan, outages: Sequence[Outage]) -> Verdi
 
 @requirement("DB-SURV-002", disruptive=True)
 def test_failover_after_partition(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-002: verify failover within the RTO when a region is partitioned."""
+    """Verify failover within the RTO when a region is partitioned."""
     return _judge(plan, select_outages(outages, PARTITIONS, regions=1), "one region is partitioned", [])
 
 
 @requirement("DB-SURV-011", disruptive=True)
 def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
-    """DB-SURV-011: verify the survival goals, and failover within the RTO when the primary region is lost."""
+    """Verify the survival goals, and failover within the RTO when the primary region is lost."""
     relevant = [
         outage
         for outage in select_outages(outages, (*PROCESS_FAILURES, *PARTITIONS), regions=1)
@@ -70,7 +70,7 @@ def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], dat
 
 @requirement("DB-SURV-014", disruptive=True)
 def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-014: verify that clients fail over to another region when their local database pods are down."""
+    """Verify that clients fail over to another region when their local database pods are down."""
     relevant = select_outages(outages, (OutageMode.PODS,), regions=1)
     violations: list[Finding] = []
     gaps: list[Finding] = []

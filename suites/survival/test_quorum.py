@@ -35,7 +35,7 @@ _SPLIT_BRAIN = "split brain: a minority accepts writes, which are lost when the 
 
 @requirement("DB-SURV-003", disruptive=True)
 def test_isolated_region_accepts_no_writes(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-003: verify that an isolated region acknowledges no write and fails its readiness checks."""
+    """Verify that an isolated region acknowledges no write and fails its readiness checks."""
     isolations = select_outages(outages, (OutageMode.ISOLATION,), regions=1)
     violations: list[Finding] = []
     gaps: list[Finding] = []
@@ -66,7 +66,7 @@ def test_isolated_region_accepts_no_writes(plan: Plan, outages: Sequence[Outage]
 def test_quorum_loss_stops_writes_without_data_loss(
     plan: Plan, outages: Sequence[Outage], database: Database
 ) -> Verdict:
-    """DB-SURV-006: verify that the loss of two regions stops writes, and that they resume without data loss."""
+    """Verify that the loss of two regions stops writes, and that they resume without data loss."""
     limit = plan.budgets.rejoin.total_seconds()
     expected = f"The loss of two regions stops writes; they resume within {limit:g} s of healing, with RPO 0"
     if len(plan.regions) > 4:
@@ -113,7 +113,7 @@ def test_quorum_loss_stops_writes_without_data_loss(
 
 @requirement("DB-SURV-007", disruptive=True)
 def test_recovery_from_pod_loss_in_every_region(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
-    """DB-SURV-007: verify recovery after one database pod in every region is killed simultaneously."""
+    """Verify recovery after one database pod in every region is killed simultaneously."""
     relevant = select_outages(outages, (OutageMode.POD_EACH,))
     violations: list[Finding] = []
     gaps: list[Finding] = []

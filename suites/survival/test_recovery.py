@@ -40,7 +40,7 @@ def test_no_acknowledged_write_is_lost(plan: Plan, outages: Sequence[Outage]) ->
 
 @requirement("DB-SURV-004", disruptive=True)
 def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-004: verify that the database is fully replicated within the rejoin budget after healing."""
+    """Verify that the database is fully replicated within the rejoin budget after healing."""
     limit = plan.budgets.rejoin.total_seconds()
     relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.SHUTDOWN))
     violations: list[Finding] = []
@@ -84,7 +84,7 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
 
 @requirement("DB-SURV-013", disruptive=True)
 def test_graceful_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-013: verify that a database pod exits with code 0 within its grace period after SIGTERM."""
+    """Verify that a database pod exits with code 0 within its grace period after SIGTERM."""
     shutdowns = select_outages(outages, (OutageMode.SHUTDOWN,))
     violations: list[Finding] = []
     gaps: list[Finding] = []

@@ -24,7 +24,7 @@ from meshproof.model.measurements import format_values
 
 @requirement("SEC-TLS-001")
 def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-001: verify that the SQL port rejects plaintext logins."""
+    """Verify that the SQL port rejects plaintext logins."""
     database = database_of(plan)
     return _judge_rejections(
         plan,
@@ -37,7 +37,7 @@ def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-002")
 def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-002: verify that the console port requires TLS and chains to the planned CA."""
+    """Verify that the console port requires TLS and chains to the planned CA."""
     database = database_of(plan)
     anchors = {ca.key for ca in tls.trusted_cas}
     handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.CONSOLE]
@@ -77,7 +77,7 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-013")
 def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-013: verify that logins without valid credentials are rejected."""
+    """Verify that logins without valid credentials are rejected."""
     return _judge_rejections(
         plan,
         tls,
@@ -89,7 +89,7 @@ def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-014")
 def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-014: verify that demo users cannot log in with their published password."""
+    """Verify that demo users cannot log in with their published password."""
     return _judge_rejections(
         plan,
         tls,
@@ -101,7 +101,7 @@ def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-015")
 def test_untrusted_nodes_are_rejected(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-015: verify that inter-node mTLS rejects a certificate from an untrusted CA."""
+    """Verify that inter-node mTLS rejects a certificate from an untrusted CA."""
     database = database_of(plan)
     protocol = "RPC" if database.engine == COCKROACHDB else "replication"
     return _judge_rejections(

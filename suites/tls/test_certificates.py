@@ -45,7 +45,7 @@ def test_common_names_and_key_usages(plan: Plan, tls: Tls, workloads: Workloads)
 
 @requirement("SEC-TLS-003")
 def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-003: verify that the Secrets of all regions hold exactly the planned CA certificates."""
+    """Verify that the Secrets of all regions hold exactly the planned CA certificates."""
     entries = (entry for entry in _planned_entries(plan, tls) if entry.entry == CA_ENTRY)
     bundles = [(entry.region, _describe_entry(entry), entry.certificates) for entry in entries]
     bundles += [
@@ -84,7 +84,7 @@ def _describe_bundle(bundle: Sequence[Certificate]) -> str:
 
 @requirement("SEC-TLS-004")
 def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-004: verify that node certificates have all planned SANs, and verify for their pods' FQDNs."""
+    """Verify that node certificates have all planned SANs, and verify for their pods' FQDNs."""
     violations, examined = [], 0
     for location, region, certificate in _node_certificates(plan, tls):
         examined += 1
@@ -125,7 +125,7 @@ def _has_other_defect(chain: tuple[Certificate, ...], tls: Tls) -> bool:
 
 @requirement("SEC-TLS-006")
 def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-006: verify that no region's node certificate can impersonate another region."""
+    """Verify that no region's node certificate can impersonate another region."""
     database = database_of(plan)
     regions_by_key: defaultdict[str, set[str]] = defaultdict(set)
     violations: list[Finding] = []
@@ -186,7 +186,7 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
 
 
 def check_subjects(plan: Plan, tls: Tls, workloads: Workloads | None = None) -> Verdict:
-    """SEC-TLS-007: verify the principals and extended key usages of node and client certificates."""
+    """Verify the principals and extended key usages of node and client certificates."""
     database = database_of(plan)
     violations, examined = [], 0
     gaps = [*_secret_gaps(tls), *_without_node_certificate(plan, tls)]
@@ -246,7 +246,7 @@ def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
 
 @requirement("SEC-TLS-008")
 def test_privileged_keys_are_not_exposed(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-008: verify that no CA key is in the database's namespaces, and no CA or root key in its pods."""
+    """Verify that no CA key is in the database's namespaces, and no CA or root key in its pods."""
     certificates = [*tls.trusted_cas, *(cert for entry in tls.secrets for cert in entry.certificates)]
     ca_names = {cert.key: cert.subject for cert in certificates if cert.is_ca}
     root_keys = {
@@ -288,7 +288,7 @@ def test_privileged_keys_are_not_exposed(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-009")
 def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-009: verify that every region has complete node and root client Secrets."""
+    """Verify that every region has complete node and root client Secrets."""
     database = database_of(plan)
     expected = [(CA_ENTRY, f"{stem}.crt", f"{stem}.key") for stem in (NODE, f"client.{ROOT}")]
     unobserved = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
@@ -323,7 +323,7 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-010")
 def test_key_file_modes(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-010: verify that only their owner can access mounted private keys."""
+    """Verify that only their owner can access mounted private keys."""
     keys = [file for file in tls.files if file.private_key]
     return conclude(
         expected="mounted keys grant no permission to group or others, except group read if root owns them",
@@ -348,7 +348,7 @@ def test_key_file_modes(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-012")
 def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-012: verify that every certificate is valid and not about to expire."""
+    """Verify that every certificate is valid and not about to expire."""
     budget = plan.budgets.certificate
     renewed = {leaf.fingerprint for entry in tls.secrets if entry.renewed for leaf in entry.certificates[:1]}
     violations: dict[str, Finding] = {}
