@@ -1,25 +1,41 @@
-"""Verify CNI component health, datapath consistency, version skew and the absence of other CNIs (MESH-CP)."""
+"""Verify the CNI's components, datapaths, versions and node-to-node sessions, and that no other CNI runs (MESH-CP)."""
 
 from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from ipaddress import IPv4Address
+from itertools import product
 
-from meshproof import Finding, NodeRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
+from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.cni_state import agent_gaps, cilium_kubectl, describe_health_age
+from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     Component,
     Components,
     Datapath,
+    Federation,
     Inventory,
+    MeshConfiguration,
+    Node,
     Pod,
+    Routing,
 )
 from meshproof.model.facts.findings import describe_nodes, node_gap
-from meshproof.model.formatting import format_list, missing_region_gaps, qualify_name
+from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
+from meshproof.model.formatting import (
+    NodeKey,
+    format_list,
+    group_by_location,
+    missing_region_gaps,
+    pluralize,
+    qualify_name,
+)
 from meshproof.model.layer import Layer
-from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Cni
+from meshproof.model.measurements import format_counts, format_groups, format_values
+from meshproof.model.plan import Cni, mesh_name
 
 MAX_MINOR_SKEW = 1
 """The minor version skew allowed between clusters, as during an upgrade."""
@@ -282,3 +298,128 @@ def _plugin(pod: Pod) -> str | None:
     if not pod.host_network:
         return None
     return next((plugin for name, plugin in PLUGIN_PODS.items() if pod.name.startswith(f"{name}-")), None)
+
+
+@requirement("MESH-CP-015", needs=["bgp"])
+def test_all_sessions_are_established(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Verdict:
+    """Verify that every BGP session is declared and Established, and warn of missing passwords (MESH-CP-015)."""
+    planned = {region.name for region in plan.regions}
+    sessions = [session for session in routing.sessions if session.region in planned]
+    nodes = {(node.region, node.name): node for node in planned_nodes(plan, inventory)}
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
+    undeclared: defaultdict[tuple[str, str], list[NodeKey]] = defaultdict(list)
+    down: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
+    for session in sessions:
+        key, address = (session.region, session.node), session.peer_address
+        peer = owners.get(address) if address else None
+        name = NodeRef(peer.region, peer.name) if peer else str(address or session.name)
+        if key in nodes and address and not _may_be_declared(configuration, nodes[key], peer, address):
+            undeclared[name if peer else f"{name} (not a mesh node)", describe_state(session)].append(key)
+        elif not session.established:
+            down[name, describe_state(session), down_cause(session)].append(key)
+    violations = [
+        Finding(
+            PathRef(describe_nodes(affected, inventory), peer),
+            "only sessions that a BGPPeer declares",
+            f"undeclared session: {state}",
+            "the session was added to BIRD manually, or its BGPPeer was deleted",
+            Layer.SESSION,
+        )
+        for (peer, state), affected in undeclared.items()
+    ]
+    violations += (
+        Finding(PathRef(describe_nodes(affected, inventory), peer), "an Established session", state, cause)
+        for (peer, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1]))
+    )
+    observed = {(session.region, session.node) for session in sessions}
+    unauthenticated = Counter(peering.region for peering in configuration.peerings if not peering.authenticated)
+    return conclude(
+        expected="every BGP session is with a declared peer, and is Established",
+        examined=len(sessions),
+        what="BGP sessions",
+        measured=format_counts((session.region for session in sessions if session.established), "Established in"),
+        violations=violations,
+        gaps=[
+            *gap_findings([*inventory.gaps, *configuration.gaps]),
+            *identity_gaps(plan, configuration),
+            *(node_gap(node, "BGP sessions", routing.gaps) for key, node in nodes.items() if key not in observed),
+        ],
+        warnings=[
+            f"{region}: {pluralize(number, 'peering')} without a password (BGPPeer spec.password)"
+            for region, number in sorted(unauthenticated.items())
+        ],
+    )
+
+
+def _may_be_declared(configuration: MeshConfiguration, node: Node, peer: Node | None, address: IPv4Address) -> bool:
+    """Return whether a BGPPeer or the node-to-node mesh accounts for a session, or some of them are unknown."""
+    if configuration.gaps:
+        return True
+    if peer is None:
+        return any(peering.peer_ip == address and is_local(peering, node) for peering in configuration.peerings)
+    meshed = any(each.full_node_mesh and each.region == node.region == peer.region for each in configuration.identities)
+    return meshed or any(peer_covers(peering, node, peer) for peering in configuration.peerings)
+
+
+@requirement("MESH-CP-015", needs=["tunnel-map"])
+def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
+    """Verify that cilium-health on every node reaches every other node (MESH-CP-015)."""
+    results = node_tables(
+        federation.health, lambda rows: {(row.cluster, row.name): (row.reachable, row.detail) for row in rows}
+    )
+    names = {region.name: mesh_name(region) for region in plan.regions}
+    nodes = planned_nodes(plan, inventory)
+    deviations: list[tuple[NodeKey, tuple[str, bool]]] = []
+    details: dict[tuple[str, bool], str] = {}
+    pending: defaultdict[str, list[tuple[NodeKey, NodeKey]]] = defaultdict(list)
+    examined = 0
+    keys = [(node.region, node.name) for node in nodes]
+    for group in equivalent_nodes(keys, results):
+        table, members = results[group[0]], set(group)
+        for node in keys:
+            examined += len(group) - (node in members)
+            reachable, detail = table.get((names[node[0]], node[1]), (None, ""))
+            others = [] if reachable else [agent for agent in group if agent != node]
+            if reachable is None and (names[node[0]], node[1]) in table:
+                pending[detail or "not probed yet"] += product(others, [node])
+            elif others:
+                failure = qualify_name(node), reachable is not None
+                deviations += product(others, [failure])
+                details.setdefault(failure, detail)
+    return conclude(
+        expected=f"cilium-health reaches all {len(nodes)} nodes from every agent",
+        examined=examined,
+        what="node-to-node health probes",
+        measured=format_groups(
+            ((item.cluster, item.name) for item, _ in distinct_rows(federation.health) if item.reachable), "reached"
+        )
+        + f"; {describe_health_age(federation)}",
+        violations=[
+            Finding(
+                PathRef(describe_nodes(agents, inventory), target),
+                "reachable by cilium-health",
+                ": ".join(filter(None, ("not reachable" if probed else "not a probe target", details[target, probed]))),
+                "the node is down, or the tunnel, ICMP or TCP 4240 to it is blocked"
+                if probed
+                else "the node is missing from the agent's list: see NET-ROUTE-019",
+            )
+            for agents, failures in group_by_location(deviations)
+            for target, probed in failures
+        ],
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *agent_gaps(nodes, set(results), "the agent's view of node health", federation),
+            *(
+                Finding(
+                    PathRef(describe_nodes(agents, inventory), describe_nodes(targets, inventory)),
+                    "a current probe result",
+                    reason,
+                )
+                for reason, pairs in sorted(pending.items())
+                for agents, targets in group_by_location(pairs)
+            ),
+        ],
+        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-health status --verbose",
+    )

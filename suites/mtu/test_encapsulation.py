@@ -1,4 +1,4 @@
-"""Check tunnel encapsulation with packet captures and crafted packets."""
+"""Check tunnel encapsulation and encryption with packet captures and crafted packets."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from ipaddress import IPv4Address
 from itertools import permutations
 
 from meshproof import NodeRef, ObjectRef, PathRef, requirement
+from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
 from meshproof.model.cidr import covers
@@ -26,10 +27,11 @@ from meshproof.model.facts import (
     TunnelInterface,
     Underlay,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings
-from meshproof.model.formatting import NodeKey, format_list, missing_pair_gaps, qualify_name
+from meshproof.model.facts.encapsulation import EncryptionCapture
+from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_pair_gaps, qualify_name
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
 from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_applicable, not_tested
 from meshproof.storage.evidence import Evidence
@@ -287,3 +289,41 @@ def _outer_header(packet: CapturedPacket) -> str:
 
 def _protocol(packet: CapturedPacket) -> str:
     return PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
+
+
+@requirement("NET-MTU-012")
+def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsulation: EncapsulationFacts) -> Verdict:
+    """Verify that no marked probe leaves a node in cleartext, although it arrives and ciphertext is captured."""
+    protocol = plan.cni_settings.encryption.value
+
+    def findings(captures: Iterable[EncryptionCapture], observed: str, cause: str | None = None) -> list[Finding]:
+        pairs = (((c.sender.region, c.sender.node), (c.receiver.region, c.receiver.node)) for c in captures)
+        return [
+            Finding(" -> ".join(describe_nodes(nodes, inventory) for nodes in ends), protocol, observed, cause)
+            for ends in group_by_location(pairs)
+        ]
+
+    cause = "encryption is disabled on one of the nodes, or a route bypasses it"
+    if plan.cni is Cni.CALICO_BGP and not plan.cni_settings.federation:
+        cause = "without federation, Calico's WireGuard encrypts only within a cluster"
+    hidden = [each for each in encapsulation.encryption if not each.cleartext]
+    senders = {(each.sender.region, each.sender.node) for each in encapsulation.encryption}
+    return conclude(
+        expected=f"pod traffic between clusters leaves every node encrypted with {protocol}",
+        examined=len(encapsulation.encryption),
+        what="ordered node pairs",
+        measured=f"no cleartext; all probes arrived and {protocol} packets were captured",
+        violations=findings(
+            (each for each in encapsulation.encryption if each.cleartext), "payload in cleartext", cause
+        ),
+        gaps=[
+            *gap_findings([*inventory.gaps, *encapsulation.gaps]),
+            *findings((each for each in hidden if not each.answered), "the probe got no reply"),
+            *findings((each for each in hidden if not each.ciphertext), f"no {protocol} packet was captured"),
+            *(
+                node_gap(node, "a packet capture", encapsulation.gaps)
+                for node in planned_nodes(plan, inventory)
+                if (node.region, node.name) not in senders
+            ),
+        ],
+    )

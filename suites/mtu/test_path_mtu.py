@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, requirement
+from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, requirement
+from meshproof.analysis.formation.refusals import explain_refusal
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
     BulkTransfer,
     Components,
+    Database,
     Inventory,
     Mtu,
     OversizeFailure,
@@ -21,6 +23,7 @@ from meshproof.model.facts import (
     ProbeEndpoint,
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings
+from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.formatting import (
     format_list,
     format_megabytes,
@@ -30,11 +33,10 @@ from meshproof.model.formatting import (
     qualify_name,
 )
 from meshproof.model.layer import Layer
-from meshproof.model.measurements import format_counts
+from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
 from meshproof.model.verdict import Finding, Verdict, conclude
-from meshproof.suites.mtu.database_pods import database_pod_findings
 
 TCP_HEADERS = 40
 """Size of the IPv4 and TCP headers without options, in bytes."""
@@ -149,7 +151,7 @@ def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
         what=_describe_paths(pod_paths),
         violations=[
             *_merge_deviations(deviations, pod_paths),
-            *database_pod_findings(mtu, failing_paths=bool(deviations)),
+            *_database_pod_findings(mtu, failing_paths=bool(deviations)),
         ],
         gaps=gaps,
         warnings=[
@@ -501,3 +503,85 @@ def _nodes(source: ProbeEndpoint, target: ProbeEndpoint) -> tuple[str, str, str,
 def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
     """Return whether the pool allocates addresses to pods of its own cluster."""
     return pool.allocates_to_pods and overlaps(plan.region(pool.region).pod_cidrs, pool.cidr)
+
+
+def _database_pod_findings(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:
+    """Yield a violation for each database pod with another MTU, or else for each that loses full-size segments.
+
+    With `failing_paths`, the probe pods have shown a fault of the path, which explains any lost segments.
+    """
+    new_pods = {
+        (path.source.region, path.source.node): path.effective_mtu for path in mtu.paths if not path.source.on_host
+    }
+    deviating = False
+    for pod in mtu.database_pods:
+        if (expected := new_pods.get((pod.region, pod.node))) and (observed := _pod_mtu_deviation(pod, expected)):
+            deviating = True
+            cause = "the pod predates a change of the CNI's MTU, or its interface was changed: recreate the pod"
+            yield Finding(
+                PodRef(pod.region, pod.name),
+                f"an MTU of {expected}, as in new pods on node {pod.node}",
+                observed,
+                cause,
+            )
+    for pod in () if deviating or failing_paths else mtu.database_pods:
+        if peers := [PodRef(each.pair.target[0], each.pod) for each in pod.exchanges if each.size_dependent]:
+            observed = f"full-size segments to or from {format_list(peers)} are lost; small ones arrive"
+            cause = "a filter on the packet length, or a path MTU black hole between these pods"
+            yield Finding(PodRef(pod.region, pod.name), "a complete exchange", observed, cause)
+
+
+def _pod_mtu_deviation(pod: DatabasePodMtu, expected: int) -> str:
+    """Cilium gives both ends of the pair the underlay's MTU, and limits the pod by that of its route."""
+    if (pod.route_mtu or pod.interface_mtu) != expected:
+        return f"its {'route' if pod.route_mtu else 'interface'} has the MTU {pod.route_mtu or pod.interface_mtu}"
+    if pod.interface_mtu < expected:
+        return f"its interface has the MTU {pod.interface_mtu}"
+    if pod.node_interface and pod.node_interface[1] < expected:
+        return "the node's end of its interface, {}, has the MTU {}".format(*pod.node_interface)
+    return ""
+
+
+@requirement("NET-MTU-010", needs=["database"])
+def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Verdict:
+    """Verify that large rows cross regions intact, with small rows as the control."""
+    reads = {read.written_in: read for read in database.large_rows}
+    controls = {(read.written_in, read.read_in) for read in database.cross_region_reads if read.seen}
+    violations: list[Finding] = []
+    warnings: list[str] = []
+    gaps = gap_findings(database.gaps, "large_rows")
+    for region in plan.regions:
+        read = reads.get(region.name)
+        if read is None:
+            if not gaps:
+                gaps.append(Finding("written in " + RegionRef(region.name), "a write of a large row", "not attempted"))
+            continue
+        subject = "written in " + RegionRef(read.written_in) + ", read in " + RegionRef(read.read_in)
+        error = read.detail or "the row is missing or differs"
+        if refusal := explain_refusal(error):
+            gaps.append(Finding(subject, "an intact large row", refusal))
+        elif not read.seen and (read.written_in, read.read_in) not in controls:
+            gaps.append(Finding(subject, "an intact large row", f"{error}; the small control row also failed"))
+        elif read.repetition and read.seen:
+            warnings.append(f"{subject}: {read.repetition.describe('intact')}")
+        elif read.repetition and read.repetition.control_failure:
+            gaps.append(Finding(subject, "an intact large row", read.repetition.describe(error)))
+        elif not read.seen:
+            violations.append(
+                Finding(
+                    subject,
+                    f"an intact row of {format_megabytes(read.size)}",
+                    read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
+                    "full-size packets are dropped (PMTU black hole), or throughput is too low",
+                    Layer.MTU,
+                )
+            )
+    return conclude(
+        expected="a large row written in one region is read intact in another",
+        examined=len(reads),
+        what="large rows",
+        measured=format_values(f"{read.size} bytes" for read in reads.values()),
+        violations=violations,
+        gaps=gaps,
+        warnings=warnings,
+    )

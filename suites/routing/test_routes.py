@@ -1,4 +1,4 @@
-"""Verify the cross-cluster routes in each node's RIB and FIB: prefixes, next hops, devices and AS paths (NET-ROUTE)."""
+"""Verify the cross-cluster routes in each node's RIB and FIB, and in the VPC's route tables (NET-ROUTE)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
-from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, Subject, requirement
+from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.routing.expected import (
     RemoteBlock,
     address_hosts,
@@ -19,10 +19,13 @@ from meshproof.analysis.routing.expected import (
     remote_blocks,
     remote_filter,
 )
+from meshproof.analysis.underlay.gateways import describe_route
+from meshproof.analysis.underlay.subnets import cloud_gaps, longest_prefix_matches, route_tables
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
+    CloudNetworks,
     FibRoute,
     Forwarding,
     Inventory,
@@ -38,7 +41,7 @@ from meshproof.model.formatting import NodeKey, format_list, group_by_location, 
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 
 BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
 """The kernel route protocols of BGP daemons. 12 is RTPROT_BIRD."""
@@ -856,3 +859,51 @@ def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
         if (prefix == covering or prefix.subnet_of(cidr)) and not any(gateway for gateway, _ in route.gateways):
             devices = format_list(device for _, device in route.gateways)
             yield f"{prefix} is on-link at {devices}" if devices else f"{route.kind} {prefix}"
+
+
+@requirement("NET-ROUTE-008", needs=["native-routing", "cloud-network"], supplementary=True)
+def test_vpc_routes_pod_cidrs_to_nodes(
+    plan: Plan, inventory: Inventory, addressing: Addressing, networks: CloudNetworks
+) -> Verdict:
+    """Verify that, with native routing, the VPC routes each node's pod CIDR to that node (NET-ROUTE-008)."""
+    expected = "the VPC routes the pod CIDR of every node to that node"
+    if all(region.allocates_per_pod for region in plan.regions):
+        return not_applicable(expected, "block_size is 32: the VPC delivers the addresses that it allocates")
+    if plan.underlay.cloud == "gcp":
+        return not_tested(expected, "the cloud facts do not include alias IP ranges", opt_in=True)
+    addresses = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
+    tables, violations = route_tables(plan, networks)
+    gaps = [
+        *cloud_gaps(plan, networks, "instances"),
+        *gap_findings([*inventory.gaps, *addressing.gaps]),
+        *missing_region_gaps(plan, (block.region for block in addressing.blocks), "pod CIDRs"),
+    ]
+    blocks = [
+        (table, pod_block)
+        for region, table in tables
+        if not region.allocates_per_pod
+        for pod_block in addressing.blocks
+        if pod_block.region == table.region
+    ]
+    for table, block in blocks:
+        address = addresses.get((block.region, block.node or ""))
+        if address is None:
+            gaps.append(Finding("node " + NodeRef(block.region, block.node), "an InternalIP", "none was observed"))
+            continue
+        violations += (
+            Finding(
+                ObjectRef(block.region, f"route table {table.name}, {part}"),
+                f"a route to {block.node} ({address})",
+                describe_route(route) if route else "no route",
+            )
+            for part, route in longest_prefix_matches(table.routes, block.cidr)
+            if route is None or route.via not in (block.node, str(address))
+        )
+    return conclude(
+        expected=expected,
+        examined=len(blocks),
+        what="pod CIDRs",
+        measured=format_groups((block.node, block.cidr) for _, block in blocks),
+        violations=violations,
+        gaps=gaps,
+    )

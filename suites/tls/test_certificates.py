@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
@@ -11,17 +11,10 @@ from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_f
 from meshproof.analysis.certificate_names import chains_to, matches_hostname, planned_sans
 from meshproof.analysis.formation.members import database_of, planned_members
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
-from meshproof.model.facts import (
-    Certificate,
-    DatabasePort,
-    SecretEntry,
-    Tls,
-    Workloads,
-)
+from meshproof.model.facts import Certificate, DatabasePort, SecretEntry, Tls, Workloads
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import DatabasePlan
-from meshproof.suites.tls.secrets import NODE, ROOT, principals, secret_names
 
 CA_ENTRY = "ca.crt"
 CONSOLE_ENTRY = "ui.crt"
@@ -36,6 +29,9 @@ GROUP_READ = 0o040
 
 RENEWED_MARGIN, SHORT_LIVED_MARGIN = 0.01, 0.05
 """Fractions of a lifetime. The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7 %."""
+
+NODE, ROOT = "node", "root"
+"""The principals that CockroachDB requires."""
 
 
 @requirement("SEC-TLS-007")
@@ -460,3 +456,28 @@ def _secret_gaps(tls: Tls) -> list[Finding]:
 
 def _describe_entry(entry: SecretEntry) -> str:
     return f"Secret {entry.namespace}/{entry.secret} of " + RegionRef(entry.region) + f", {entry.entry}"
+
+
+def principals(certificate: Certificate, mapping: Mapping[str, str] | None = None) -> set[str]:
+    """Return the users that CockroachDB derives from the common name and the DNS SANs, after --cert-principal-map."""
+    return {(mapping or {}).get(name, name) for name in (certificate.subject, *certificate.names)}
+
+
+def secret_names(database: DatabasePlan, secrets: Iterable[SecretEntry], region: str) -> tuple[str, str]:
+    """Return the names of a region's node Secret and root client Secret.
+
+    A name that is declared, or a default name that exists, is used. Otherwise the node Secret is the one that database
+    pods mount with the principal node, and the client Secret is one with CN=root, preferably mounted or of the same
+    issuer.
+    """
+    entries = [entry for entry in secrets if entry.region == region]
+    existing = {entry.secret for entry in entries}
+    leaves = [(entry, leaf) for entry in entries for leaf in entry.certificates[:1] if not leaf.is_ca]
+    node, client = database.node_secret, database.client_secret
+    if node == DatabasePlan.node_secret and node not in existing:
+        node = next((entry.secret for entry, leaf in leaves if entry.mounted and NODE in principals(leaf)), node)
+    if client == DatabasePlan.client_secret and client not in existing:
+        issuers = {leaf.issuer for entry, leaf in leaves if entry.secret == node}
+        leaves.sort(key=lambda each: (not each[0].mounted, each[1].issuer not in issuers))
+        client = next((entry.secret for entry, leaf in leaves if leaf.subject == ROOT and entry.secret != node), client)
+    return node, client

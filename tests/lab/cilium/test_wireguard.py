@@ -15,7 +15,7 @@ from meshproof.probes.observers.observer import observe
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.vantage_point import list_vantage_points
-from meshproof.suites.mtu.test_encryption import test_no_cleartext_between_clusters
+from meshproof.suites.mtu.test_encapsulation import test_no_cleartext_between_clusters
 from tests.topologies import vary
 
 RULE = "preference 5 ipproto udp dport 8472 lookup 77"

@@ -17,15 +17,12 @@ from meshproof.suites.control_plane import (
     test_global_services,
     test_health,
 )
-from meshproof.suites.control_plane.test_bgp import (
-    test_all_sessions_are_established,
-)
+from meshproof.suites.control_plane.test_health import test_agents_reach_all_nodes, test_all_sessions_are_established
 from meshproof.suites.control_plane.test_remote_clusters import (
     test_all_clusters_are_connected,
     test_mesh_endpoints_are_open,
     test_remote_clusters_are_configured,
 )
-from meshproof.suites.control_plane.test_sync import test_agents_reach_all_nodes
 from meshproof.suites.mtu import test_path_mtu
 from meshproof.suites.reachability import test_egress, test_matrix, test_performance, test_services
 from meshproof.suites.routing import (

@@ -21,7 +21,7 @@ from meshproof.suites.formation.test_client_access import (
     test_every_region_reads_and_writes,
     test_sql_endpoints_are_reachable,
 )
-from meshproof.suites.mtu.test_client_access import test_large_rows_cross_between_regions
+from meshproof.suites.mtu.test_path_mtu import test_large_rows_cross_between_regions
 from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, postgresql, workloads
 

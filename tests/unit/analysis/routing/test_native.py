@@ -22,9 +22,8 @@ from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.native import read_addressing, read_datapath
 from meshproof.suites.addressing import test_allocation
-from meshproof.suites.reachability import test_native
-from meshproof.suites.routing.test_routes import check_node_routes
-from meshproof.suites.routing.test_vpc import test_vpc_routes_pod_cidrs_to_nodes
+from meshproof.suites.reachability.test_matrix import test_native_routing_has_no_extra_hops
+from meshproof.suites.routing.test_routes import check_node_routes, test_vpc_routes_pod_cidrs_to_nodes
 from meshproof.suites.underlay import test_security_groups
 from meshproof.suites.underlay.test_vpc import test_routes_lead_to_remote_vpcs
 from tests.topologies import vary
@@ -94,7 +93,7 @@ def test_security_groups_must_allow_pod_addresses():
 def test_hops_are_compared_with_a_traceroute_between_nodes(ttl, outcome):
     matrix = WORLD.edit("reachability", "probes", lambda probe: replace(probe, ttl=ttl)).reachability
     traces = tuple(Traceroute(a, b, (None, None, b.address), True) for a in matrix.endpoints for b in matrix.endpoints)
-    assert test_native.test_native_routing_has_no_extra_hops(PLAN, matrix, Underlay(traces)).outcome is outcome
+    assert test_native_routing_has_no_extra_hops(PLAN, matrix, Underlay(traces)).outcome is outcome
 
 
 def node(*cidrs):

@@ -26,7 +26,7 @@ from meshproof.suites.formation.test_client_access import (
     test_every_region_reads_and_writes,
     test_sql_endpoints_are_reachable,
 )
-from meshproof.suites.mtu.test_client_access import test_large_rows_cross_between_regions
+from meshproof.suites.mtu.test_path_mtu import test_large_rows_cross_between_regions
 from tests.unit.analysis.formation.database_world import workloads
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Range
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, LocalDialer, adapter
