@@ -8,7 +8,7 @@ import yaml
 
 from tests.paths import ROOT
 
-SUITES = ("suites/addressing", "suites/control_plane/test_access.py", "suites/control_plane/test_connections.py")
+SUITES = ("suites/addressing", "suites/control_plane/test_datastore.py", "suites/control_plane/test_remote_clusters.py")
 LAB_ONLY = "needs underlay.cloud_facts"
 
 
