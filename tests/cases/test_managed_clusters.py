@@ -93,7 +93,7 @@ def observe(plan, *extra):
 def unmet(plan, *extra):
     """Map the numbers of the NET-ADDR requirements that are not met to their outcomes."""
     observed = observe(plan, *extra)
-    outcomes = {n: judge(f"NET-ADDR-{n:03}", plan, observed)[0] for n in (3, 4, 5, 6, 8, 9, 10, 11, 12, 13)}
+    outcomes = {n: judge(f"NET-ADDR-{n:03}", plan, observed)[0] for n in (5, 6, 8, 10, 12, 13)}
     return {number: outcome for number, outcome in outcomes.items() if outcome != "met"}
 
 

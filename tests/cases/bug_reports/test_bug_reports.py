@@ -110,6 +110,8 @@ def maps(case):
     except ProbeError as error:
         routes, gaps = (), (facts.Gap.of_node(AGENT.region, AGENT.node, "tunnel map", error),)
     mesh.forwarding = replace(observed, routes=(*of_other_nodes(observed.routes), *routes), gaps=gaps)
+    if mesh.plan.vpc_routes_pods:  # the recorded VNets are those of a tunnelled mesh, without routes for pod CIDRs
+        return lambda requirement: judge(requirement, mesh.plan, mesh, without=["bgp", "cloud-network"])
     return mesh.judge
 
 

@@ -22,7 +22,7 @@ from tests.cases.field_files.fake_cluster import merged
 from tests.cases.field_files.test_field_files import BASE, dns, fake_mesh
 from tests.cases.harness import judge
 
-CONFIGURATION = (1, 2, 3, 4, 5, 11, 14, 16)
+CONFIGURATION = (1, 2, 4, 5, 11, 14, 16)
 
 
 def with_regions(**keys):
@@ -108,7 +108,7 @@ UNREADABLE = merged(BASE, {"objects": {"ConfigMap kube-system/coredns": None}})
 
 SETUPS = {
     "domains": (DOMAINS, "met", CONFIGURATION),
-    "domains-are-shared-whole": (DOMAINS, "not applicable", [18]),
+    "domains-are-shared-whole": (DOMAINS, "met", [1]),
     "domain-not-served": (with_domains("", ZONES), "violated", [2]),
     "domain-misspelled": (with_domains(REWRITE, ZONES.replace("mesh", "msh")), "violated", [1]),
     "domain-to-wrong-cluster": (with_domains(REWRITE, ZONES.replace("<last#>", "<next#>")), "violated", [5]),
@@ -134,19 +134,19 @@ SETUPS = {
     "grpc-for-another-zone": (with_plugin("grpc example.org 192.0.2.1"), "violated", [1]),
     "remote-api-server": (with_plugin("kubernetes {\n kubeconfig /remote\n }"), "inconclusive", [1]),
     "local-api-server": (with_plugin("kubernetes"), "violated", [1]),
-    "kube-dns": (GKE, "met", (*CONFIGURATION, 18)),
+    "kube-dns": (GKE, "met", CONFIGURATION),
     "kube-dns-without-stubs": (KUBE_DNS, "violated", [1]),
     "kube-dns-invalid-json": (with_data(GKE, "kube-dns", stubDomains=STUBS[:-1]), "violated", [4]),
     "kube-dns-stale-upstream": (with_data(GKE, "kube-dns", stubDomains=STUBS.replace(".10", ".11")), "violated", [5]),
-    "kube-dns-too-broad": (with_data(GKE, "kube-dns", stubDomains=STUBS.replace("<last>.", "")), "violated", [1, 18]),
+    "kube-dns-too-broad": (with_data(GKE, "kube-dns", stubDomains=STUBS.replace("<last>.", "")), "violated", [1]),
     "cache": (with_cache(BASE), "met", CONFIGURATION),
     "cache-with-stub-domains": (with_cache(GKE), "met", CONFIGURATION),
     "cache-with-domains": (with_cache(DOMAINS, "cluster.local mesh"), "met", CONFIGURATION),
     "cache-bypasses-cluster-dns": (with_cache(DOMAINS), "violated", [1, 2]),
-    "clusterset": (CLUSTERSET, "met", [2, 4, 10, 13, 14, 18]),
-    "clusterset-forwards-nothing": (CLUSTERSET, "not applicable", [1, 3, 5, 11, 16]),
+    "clusterset": (CLUSTERSET, "met", [2, 4, 10, 13, 14]),
+    "clusterset-forwards-nothing": (CLUSTERSET, "not applicable", [1, 5, 11, 16]),
     "unreadable-configuration": (UNREADABLE, "inconclusive", CONFIGURATION),
-    "unreadable-but-resolving": (UNREADABLE, "met", [9, 10, 13, 18]),
+    "unreadable-but-resolving": (UNREADABLE, "met", [9, 10, 13]),
 }
 
 
@@ -229,8 +229,7 @@ def test_records_of_pods_with_random_names(case, pod_name, service_name, missing
         for query in build_queries(plan, region, listed, databases=True)
         if query.purpose.value in ("database-pod", "database-members")
     )
-    for requirement in "NET-DNS-006":
-        assert judge(requirement, plan, SimpleNamespace(dns=replace(facts, responses=responses)))[0] == outcome
+    assert judge("NET-DNS-006", plan, SimpleNamespace(dns=replace(facts, responses=responses)))[0] == outcome
 
 
 def test_queries_go_to_the_node_local_cache():

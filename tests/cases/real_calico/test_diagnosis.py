@@ -71,7 +71,6 @@ def test_route_fault_explains_only_matching_paths(route, pods, linked):
         ("pod_cidrs", (network("10.244.0.0/16"),)),
         ("service_cidr", network("10.96.0.0/12")),
         ("node_cidrs", (network("10.0.9.0/24"),)),
-        ("block_size", 24),
         ("as_number", 65000),
         ("cluster_id", "244.0.0.9"),
     ],

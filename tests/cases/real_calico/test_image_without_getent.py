@@ -21,9 +21,10 @@ from tests.topologies import aws_calico
     ],
 )
 def test_unusable_getent_is_inconclusive(tmp_path, getent, outcome, reason):
-    if getent:
-        (tmp_path / "getent").write_text(f"#!/bin/sh\n{getent}\n")
-        (tmp_path / "getent").chmod(0o755)
+    hostname = "echo cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
+    for name, script in {"hostname": hostname, **({"getent": getent} if getent else {})}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
     command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", "cockroachdb-0.cockroachdb.us-east-1"]
     output = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=True).stdout
     pod = DatabasePodDns("us-east-1", "cockroachdb-0", "us-east-1", IPv4Address("192.168.0.9"), ready=True)

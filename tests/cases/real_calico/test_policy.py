@@ -76,7 +76,7 @@ def objects(region, document, extra_cidrs):
 
 def facts(document=None, extra_cidrs=(), extra_objects=()):
     base = world.policies()
-    others = [pod for pod in base.endpoints if not pod.name.startswith("cockroachdb")]
+    others = [pod for pod in base.endpoints if not pod.name.startswith(("cockroachdb", "etcd"))]
     members = [
         replace(pod, address=IPv4Address(net.removesuffix("/32")))
         for pod in base.endpoints

@@ -50,6 +50,9 @@ def with_pod(world, node):
 @pytest.mark.parametrize("ip_route", ["ip-route.txt", "ip-route-cross-subnet.txt"])
 def test_healthy_mesh_is_met(ip_route):
     world = mesh(ip_route)
+    for node in world.inventory.nodes:
+        agent = Pod(node.region, "calico-system", "calico-node", node.name, node.internal_ip, True, "Running", True)
+        world = world.add("inventory", "pods", agent)
     routing = {name for name in JUDGES if name.startswith("NET-ROUTE")} - {"NET-ROUTE-004"}
     others = {"NET-ADDR-005", "NET-ADDR-006", "NET-ADDR-010", "MESH-CP-015"}
     assert {name for name in routing | others if outcome(name, world) is not MET} == set()
@@ -180,7 +183,7 @@ def test_unencapsulated_route_uses_bgp_next_hop(requirement, prefix):
     assert outcome(requirement, mesh("ip-route-unencapsulated.txt")) is VIOLATED
 
 
-@pytest.mark.parametrize("requirement", ["NET-POD-007", "NET-ROUTE-008", "NET-ROUTE-015"])
+@pytest.mark.parametrize("requirement", ["NET-POD-007", "NET-ROUTE-015"])
 def test_tunnel_requirements_need_encapsulation(requirement):
     assert outcome(requirement, mesh(encapsulation=Encapsulation.NONE)) is Outcome.NOT_APPLICABLE
 

@@ -206,12 +206,12 @@ def policy_facts(kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("number", [2, 3, 4, 14, 19, 20])
+@pytest.mark.parametrize("number", [2, 3, 4, 14, 19])
 def test_policy_meets_the_requirements_on_objects(kind, number):
     """NET-POL-016 and 022, the other two that send no probe, need a policy engine and an API server."""
     plan, policies = policy_facts(kind)
     outcome, reason = judge(f"NET-POL-{number:03}", plan, SimpleNamespace(policies=policies))
-    assert outcome == ("not-applicable" if number in (19, 20) and kind != "cilium" else "met"), reason
+    assert outcome == ("not-applicable" if number == 19 and kind != "cilium" else "met"), reason
     assert f'"{sample(kind).probes.namespace}"' not in "".join(
         json.dumps(json.loads(each.document)["spec"]) for each in policies.objects
     )

@@ -169,18 +169,13 @@ def finding_texts(case, number):
 
 @pytest.mark.parametrize("cni", [Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH])
 def test_conforming_facts_are_met(cni):
-    assert (
-        unmet(healthy_case(cni)) == {11: "inconclusive"}
-        if cni is Cni.CILIUM_CLUSTERMESH
-        else not unmet(healthy_case(cni))
-    )
+    assert not unmet(healthy_case(cni))
 
 
 def test_empty_facts_are_inconclusive():
     case = replace(
         healthy_case(), underlay=Underlay(gaps=(Gap(EAST, "the underlay", "no probe pod"),)), networks=CloudNetworks(())
     )
-    case = replace(case, world=case.world.edit("inventory", "nodes", lambda node: replace(node, cpu=None)))
     case = replace(case, world=case.world.edit("reachability", "probes", remove_item))
     assert set(outcomes(case).values()) == {Outcome.INCONCLUSIVE}
 

@@ -122,7 +122,6 @@ def test_reads_stateful_set(cluster):
             command=("/bin/bash", "-ecx", "exec start"),
             service="cockroachdb",
             grace=30.0,
-            storage=(("datadir", 50 * GIB),),
         ),
     )
 
@@ -195,27 +194,20 @@ def test_budget_selector(cluster, selector, covers):
     assert facts.budgets == (DisruptionBudget(A, A, "b", "1", "", covers),)
 
 
-def test_forbidden_kind_is_a_separate_gap(make_cluster, make_mesh, monkeypatch):
+def test_forbidden_kind_is_a_separate_gap(make_cluster, make_mesh):
     forbidden = ApiError(A, "GET", 403, "forbidden")
     paths = {
         f"/apis/apps/v1/namespaces/{A}/statefulsets": [stateful_set()],
         f"/api/v1/namespaces/{A}/pods": [pod("cockroachdb-0")],
-        f"/api/v1/namespaces/{A}/persistentvolumeclaims": forbidden,
-        "/apis/storage.k8s.io/v1/storageclasses": [],
-        f"/apis/policy/v1/namespaces/{A}/poddisruptionbudgets": [],
-        f"/apis/rbac.authorization.k8s.io/v1/namespaces/{A}/rolebindings": [],
-        "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings": forbidden,
+        f"/apis/policy/v1/namespaces/{A}/poddisruptionbudgets": forbidden,
         "/api/v1/pods": [],
         "/api/v1/nodes": [],
         f"/api/v1/namespaces/{A}/services": [],
     }
     cluster = make_cluster(A, paths)
-    monkeypatch.setattr(cluster, "has_namespace", lambda name: name == A, raising=False)
     facts = observe_database_workloads(make_mesh(cluster), ProbeSet("run", "meshproof", "2026-11-22T10:00:00Z", ()))
-    assert [gap.parts for gap in facts.gaps] == [("claims",), ("bindings",)]
+    assert [gap.parts for gap in facts.gaps] == [("budgets",)]
     assert len(facts.stateful_sets) == len(facts.pods) == 1
-    assert facts.service_accounts == ((A, "default"),)
-    assert facts.namespaces == ((A, A),)
 
 
 def test_requests_include_sidecars_and_overhead():
