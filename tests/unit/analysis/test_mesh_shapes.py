@@ -46,4 +46,5 @@ def test_verdicts_do_not_depend_on_the_shape(profile, regions, database):
     reference, verdicts = outcomes(profile, 3), outcomes(profile, regions, database=database)
     changed = {key[0]: each.outcome for key, each in verdicts.items() if each.outcome is not reference[key].outcome}
     assert changed == {}
-    assert sum(each.outcome is Outcome.MET for each in verdicts.values()) > 80
+    areas = {key[0].rpartition("-")[0] for key, each in verdicts.items() if each.outcome is Outcome.MET}
+    assert areas >= {"NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP"}
