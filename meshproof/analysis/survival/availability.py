@@ -40,7 +40,6 @@ class Availability:
 
     Attributes:
         baseline_acks: the number of acknowledgements in steady state.
-        baseline_interval: the longest interval between them (s).
         since: the start of the downtime.
         until: its end: an acknowledgement, or the start of healing.
         resumed: whether an acknowledgement ended it.
@@ -54,7 +53,6 @@ class Availability:
     region: str
     work: AccessType
     baseline_acks: int
-    baseline_interval: float
     since: float
     until: float
     resumed: bool
@@ -185,7 +183,6 @@ def _measure(
         region,
         work,
         baseline_acks=split - first,
-        baseline_interval=baseline_interval,
         since=start,
         until=stop,
         resumed=resumed,
