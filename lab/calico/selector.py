@@ -1,7 +1,7 @@
 """Parse Calico label selectors into predicates over labels.
 
 The grammar follows Calico's documentation: `all()`, `global()`, `has(k)`, `k == 'v'`, `k != 'v'`, `k in {'a', 'b'}`,
-`k not in {...}`, `k contains 'v'`, `k starts with 'v'`, `k ends with 'v'`, `!`, `&&`, `||` and parentheses. The judges
+`k not in {...}`, `k contains 'v'`, `k starts with 'v'`, `k ends with 'v'`, `!`, `&&`, `||` and parentheses. The checks
 have a separate parser, so that a bug in one cannot mask the same bug in the other.
 """
 

@@ -55,7 +55,7 @@ METRICS = {
         f"scale_{cni}_{unit}": metric
         for cni in SCALE_PROFILES
         for unit, metric in {
-            "s": Metric(f"3 regions of {SCALE_NODES} nodes, synthetic facts: planned, written and judged", limit=60),
+            "s": Metric(f"3 regions of {SCALE_NODES} nodes, synthetic facts: planned, written and evaluated", limit=60),
             "mb": Metric("peak memory in that time", limit=2000),
             "probes": Metric("probes between those nodes"),
             "growth": Metric("their number divided by that for half the nodes; 2 is linear", limit=2.05),

@@ -1,4 +1,4 @@
-"""Judge the declared flows in every region, and find the layer in which an open flow fails."""
+"""Evaluate the declared flows in every region, and find the layer in which an open flow fails."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
-from meshproof.analysis.policy.judges.predicted import USE_REAL_PODS, PolicyPredictor
+from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
+from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
 from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome
 from meshproof.model.facts.flows import FlowAttempt, Flows
 from meshproof.model.flows import DeclaredFlow
@@ -46,8 +46,8 @@ class FlowVerdict:
 _Result = tuple[Outcome, str, FlowLayer | None]
 
 
-class FlowJudge:
-    """Judges the probes of the declared flows. The policies explain results, and decide whether a look-alike counts."""
+class FlowEvaluator:
+    """Evaluates probes of the declared flows. The policies explain results, and decide whether a look-alike counts."""
 
     def __init__(self, plan: Plan, flows: Flows, policies: Policies) -> None:
         self._plan, self._flows = plan, flows
@@ -61,7 +61,7 @@ class FlowJudge:
             results = [FlowVerdict(flow, region, Outcome.INCONCLUSIVE, error) for error in gaps]
             for attempt in self._flows.attempts:
                 if (attempt.flow, self._flows.participants[attempt.source].region) == (flow.name, region):
-                    outcome, text, layer = self._judge(flow, attempt)
+                    outcome, text, layer = self._evaluate(flow, attempt)
                     # A closed Service needs controls only for its backends, where policy applies.
                     if not (flow.closed and attempt.frontend) or outcome is Outcome.VIOLATED:
                         text = f"{f'{layer.value}: ' if layer else ''}{text} [{self._ends(flow, attempt)}]"
@@ -86,7 +86,7 @@ class FlowJudge:
         probe = self._trials[attempt.trial]
         return f"{sender} to {_describe(probe.target)}, {probe.port_label}"
 
-    def _judge(self, flow: DeclaredFlow, attempt: FlowAttempt) -> _Result:
+    def _evaluate(self, flow: DeclaredFlow, attempt: FlowAttempt) -> _Result:
         if reason := self._unrepresentative(attempt):
             return Outcome.INCONCLUSIVE, f"{reason}; {USE_REAL_PODS}", None
         if attempt.trial is None:

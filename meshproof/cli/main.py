@@ -21,7 +21,7 @@ COMMANDS = {
         "outage": "Show the outages that a run would inject, and their predicted impact.",
         "run": "Verify an environment and write the reports.",
         "probe": "Test one connection, and name the layer in which it fails.",
-        "replay": "Judge a recording again, without a cluster.",
+        "replay": "Evaluate a recording again, without a cluster.",
         "demo": "Show the reports for a recording of a broken mesh.",
         "report": "Rebuild the reports of a run, and build its Allure report.",
         "explain": "Describe a requirement, or list them.",

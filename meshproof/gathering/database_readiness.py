@@ -28,7 +28,7 @@ REPLICATION_TIMEOUT = timedelta(seconds=60)
 """Time allowed for a database that was started together with its environment."""
 
 STALL_TIMEOUT = timedelta(seconds=15)
-"""If the status is unchanged for this long, stop waiting and judge the database as it is."""
+"""If the status is unchanged for this long, stop waiting and evaluate the database as it is."""
 
 PARTITION_CHECK_DELAY = timedelta(seconds=1)
 """Time to wait before checking whether a partition prevents replication."""

@@ -1,1 +1,1 @@
-"""Types that every judge uses: the plan, the fleet, verdicts, waivers and the requirement catalogue."""
+"""Types that every check uses: the plan, the fleet, verdicts, waivers and the requirement catalogue."""

@@ -100,7 +100,7 @@ class Requirement:
     direct_effects: frozenset[str] = frozenset()
 
     def with_remedy(self, verdict: Verdict) -> Verdict:
-        """Return the verdict, with this entry's remedy if it is violated and its judge gave none."""
+        """Return the verdict, with this entry's remedy if it is violated and its check gave none."""
         if verdict.outcome is Outcome.VIOLATED and not verdict.remedy:
             return replace(verdict, remedy=self.remedy)
         return verdict

@@ -57,10 +57,10 @@ class Finding:
 
 @dataclass(frozen=True)
 class Verdict:
-    """A judge's result for one requirement.
+    """A check's result for one requirement.
 
     Attributes:
-        outcome: a judge returns met, violated, inconclusive, not applicable or not tested.
+        outcome: a check returns met, violated, inconclusive, not applicable or not tested.
         expected: the required state, in one sentence with values.
         observed: the actual state, in one sentence with values.
         findings: the violations, most significant first, followed by the gaps.
@@ -101,7 +101,7 @@ def conclude(
     remedy: str | None = None,
     warnings: Sequence[str] = (),
 ) -> Verdict:
-    """Build a verdict from a judge's findings.
+    """Build a verdict from a check's findings.
 
     The outcome is violated if there is a violation, even if other facts are missing. Otherwise it is inconclusive if
     there is a gap or nothing was examined, and else met: "9/9 WHAT conform (MEASURED)".

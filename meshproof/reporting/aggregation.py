@@ -40,7 +40,7 @@ class RequirementResult:
 
     @property
     def expected(self) -> str:
-        """The required state that corresponds to `reason`; the title if no judge stated one."""
+        """The required state that corresponds to `reason`; the title if no check stated one."""
         stated = [check.expected for check in self.checks if check.verdict is self.verdict]
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
         return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title

@@ -74,7 +74,7 @@ def load_run(folder: Path) -> FinishedRun:
         problem = ": ".join(filter(None, (".".join(map(str, first["loc"])), first["msg"])))
         raise ReportError(
             f"{folder / COMPLIANCE_JSON} is damaged or from another version ({problem}); "
-            "restore it, or judge the facts again with `meshproof replay`"
+            "restore it, or evaluate the facts again with `meshproof replay`"
         ) from None
     except (OSError, ValueError) as error:
         raise ReportError(f"{folder} is damaged: {error}; restore an unmodified copy") from None

@@ -114,7 +114,7 @@ class CheckEntry(_Model):
     phase: str
     seconds: float
     expected: str
-    examined: int = Field(description="The number of objects that the judge examined.")
+    examined: int = Field(description="The number of objects that the check examined.")
     findings: tuple[Finding, ...] = Field(description="The first violations and gaps; verdict.json has all of them.")
     traceback: str = Field(description="Set if the check ended with an unexpected exception.")
 
@@ -129,7 +129,7 @@ class RequirementEntry(_Model):
     level: Level
     in_scope: bool
     verdict: Outcome
-    expected: str = Field(description="The required state, with the plan's values; the title if no judge ran.")
+    expected: str = Field(description="The required state, with the plan's values; the title if no check ran.")
     reason: str = Field(description="The measured state, or why there is none.")
     method: Method | None
     cause: str

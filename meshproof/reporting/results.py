@@ -24,7 +24,7 @@ class CheckResult:
         subjects: the distinct subjects of the findings.
         locations: the distinct locations of those subjects.
         gap_reason: that of the first finding, or of the error that ended the check.
-        layer: the layer assigned by the judge; None means that of the requirement.
+        layer: the layer assigned by the check; None means that of the requirement.
         opt_in: not tested only because an optional feature is off.
         needs_all_outages: that feature is `--outages all`.
         waivers: the waivers that matched a violation.

@@ -55,7 +55,7 @@ def restore_reports(run: FinishedRun) -> None:
             if sha256(rendered[path]).hexdigest() != digest:
                 raise ReportError(
                     f"{path} is missing or modified, and this version renders it differently; "
-                    f"use meshproof {run.compliance.run.version}, or judge the facts again with `meshproof replay`"
+                    f"use meshproof {run.compliance.run.version}, or evaluate the facts again with `meshproof replay`"
                 )
             damaged[path] = rendered[path]
         _write(damaged)

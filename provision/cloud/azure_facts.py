@@ -254,7 +254,7 @@ def _route_tables(region: _AzureRegion) -> Iterator[RouteTable]:
 
 
 def _learned_routes(region: _AzureRegion, table: Json) -> Iterator[CloudRoute]:
-    """Yield the routes to unpeered regions that a gateway may propagate. Judges treat their next hop as unknown."""
+    """Yield the routes to unpeered regions that a gateway may propagate. Checks treat their next hop as unknown."""
     if table.get("disableBgpRoutePropagation") or not _has_gateway(region):
         return
     peered = {_id(peering["remoteVirtualNetwork"]) for peering in region.peerings}

@@ -399,7 +399,7 @@ def _local_responses(dns: Dns, purpose: QueryPurpose, protocol: ProbeProtocol) -
 
 
 def _record_responses(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
-    """Yield the UDP and TCP results whose records are judged.
+    """Yield the UDP and TCP results whose records are evaluated.
 
     A TCP response replaces a truncated UDP response (RFC 7766). TCP failures are left to NET-DNS-013.
     """

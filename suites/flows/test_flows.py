@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshproof import requirement
-from meshproof.analysis.flows import FlowJudge, FlowVerdict
+from meshproof.analysis.flows import FlowEvaluator, FlowVerdict
 from meshproof.model.facts import Policies
 from meshproof.model.facts.flows import Flows
 from meshproof.model.plan import Plan
@@ -13,20 +13,20 @@ from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_app
 
 @requirement("NET-FLOW-001")
 def test_open_flows_connect(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
-    return _judge(plan, flows, policies, "open")
+    return _evaluate(plan, flows, policies, "open")
 
 
 @requirement("NET-FLOW-002")
 def test_closed_flows_are_blocked(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
-    return _judge(plan, flows, policies, "closed")
+    return _evaluate(plan, flows, policies, "closed")
 
 
-def _judge(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdict:
+def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdict:
     expected, declared = f"every flow is {state} in every region", [each for each in plan.flows if each.expect == state]
     if not declared:
         return not_applicable(expected, f"no flow is declared {state}")
-    judge = FlowJudge(plan, flows, policies)
-    verdicts = [verdict for flow in declared for verdict in judge.verdicts(flow)]
+    evaluator = FlowEvaluator(plan, flows, policies)
+    verdicts = [verdict for flow in declared for verdict in evaluator.verdicts(flow)]
 
     def finding(each: FlowVerdict) -> Finding:
         gaps = (gap for gap in flows.gaps if gap.region == each.region and gap.concerns(each.flow.name, "trials"))

@@ -80,11 +80,11 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
     database = database if has_primary(database) else by_actual_region(plan, database)
     min_regions = min(MIN_REGIONS, len(plan.regions))
     zonal = {goal.database for goal in database.goals if goal.goal == ZONE} - set(database_of(plan).must_survive)
-    judged = [unit for unit in database.placement if not unit.dropped and not is_declared(plan, unit)]
-    stable = [unit for unit in judged if not unit.moving]
+    evaluated = [unit for unit in database.placement if not unit.dropped and not is_declared(plan, unit)]
+    stable = [unit for unit in evaluated if not unit.moving]
     violations: list[Finding] = []
     gaps = gap_findings(database.gaps, "placement", "synchronous")
-    if moving := [unit for unit in judged if unit.moving]:
+    if moving := [unit for unit in evaluated if unit.moving]:
         gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
     goals_unknown = gap_findings(database.gaps, "goals")
     for layout, group in group_by_layout(stable):

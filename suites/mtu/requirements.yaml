@@ -132,7 +132,7 @@ requirements:
     method:
       observation: >-
         Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
-        CIDR. If no datapath can be read, only the pools are judged.
+        CIDR. If no datapath can be read, only the pools are evaluated.
       met: All nodes and pools use `cni.encapsulation`, and all pools have the same mode.
       violated: >-
         A node or pool uses another encapsulation, a pool's mode differs from the majority, or IP-in-IP is planned and

@@ -94,7 +94,7 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
                 df_set.add((source, target))
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
                 deviations[deviation, packet.inner_destination is None].add((source, target))
-    # Judged from configuration, so that the verdict does not depend on the traffic during the capture.
+    # Evaluated from configuration, so that the verdict does not depend on the traffic during the capture.
     undeclared = [
         Finding(
             ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"),

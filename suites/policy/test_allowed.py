@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable
 
 from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, requirement
-from meshproof.analysis.policy.judges.flows import (
+from meshproof.analysis.policy.conformance.flows import (
     check_allowed,
     flows_by_intent,
     observed_flows,
     unused_test_pods,
 )
-from meshproof.analysis.policy.judges.intent import DNS_PORT, DNS_PROTOCOLS, intent_of, is_local_dns_query
-from meshproof.analysis.policy.judges.observed import ObservedFlow, format_protocol_port, role_of
+from meshproof.analysis.policy.conformance.intent import DNS_PORT, DNS_PROTOCOLS, intent_of, is_local_dns_query
+from meshproof.analysis.policy.conformance.observed import ObservedFlow, format_protocol_port, role_of
 from meshproof.model.facts import (
     Enforcement,
     PeerKind,

@@ -7,8 +7,8 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from meshproof import ClusterRef, Finding, Plan, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.policy.conformance.intent import planned_pod
 from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.judges.intent import planned_pod
 from meshproof.analysis.policy.model import (
     TIERED_KINDS,
     Direction,

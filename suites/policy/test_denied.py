@@ -7,24 +7,24 @@ from dataclasses import replace
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.policy.judges.access_table import render_access_table
-from meshproof.analysis.policy.judges.closed_world import remainder_findings
-from meshproof.analysis.policy.judges.flows import (
+from meshproof.analysis.policy.conformance.access_table import render_access_table
+from meshproof.analysis.policy.conformance.closed_world import remainder_findings
+from meshproof.analysis.policy.conformance.flows import (
     check_denied,
     flows_by_intent,
     observed_flows,
     probe_gaps,
     unused_test_pods,
 )
-from meshproof.analysis.policy.judges.intent import intent_of
-from meshproof.analysis.policy.judges.observed import (
+from meshproof.analysis.policy.conformance.intent import intent_of
+from meshproof.analysis.policy.conformance.observed import (
     PROPAGATION_MODES,
     FlowResult,
     ObservedFlow,
     describe_participant,
     role_of,
 )
-from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import (
     Enforcement,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from meshproof import PodRef, RegionRef, requirement
-from meshproof.analysis.policy.judges.intent import database_pods, intent_of
+from meshproof.analysis.policy.conformance.intent import database_pods, intent_of
 from meshproof.model.facts import (
     Policies,
     PolicyEndpoint,

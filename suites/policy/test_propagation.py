@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, not_tested, requirement
-from meshproof.analysis.policy.judges.flows import (
+from meshproof.analysis.policy.conformance.flows import (
     check_allowed,
     flow_subject,
     format_flows,
@@ -19,9 +19,9 @@ from meshproof.analysis.policy.judges.flows import (
     unused_test_pods,
     working_paths,
 )
-from meshproof.analysis.policy.judges.intent import intent_of, is_intended
-from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow
-from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.intent import intent_of, is_intended
+from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model.facts import (
     Enforcement,
     PeerKind,
@@ -137,7 +137,7 @@ def _failed_control_finding(group: list[ObservedFlow]) -> Finding:
 
 
 def _established_warnings(enforcement: Enforcement) -> Iterator[str]:
-    """Report on established connections. They are not judged, since conntrack may keep them open."""
+    """Report on established connections. They are not evaluated, since conntrack may keep them open."""
     flows = [flow for flow in observed_flows(enforcement) if flow.trial.mode is ProbeMode.ESTABLISHED]
     for result, text in ((FlowResult.PASSED, "stayed open"), (FlowResult.BLOCKED, "stalled")):
         if group := [flow for flow in flows if flow.result is result]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.policy.judges.intent import database_pods
+from meshproof.analysis.policy.conformance.intent import database_pods
 from meshproof.model.facts import (
     Policies,
     RemoteEndpoints,

@@ -6,9 +6,9 @@ from collections import defaultdict
 from itertools import product
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.policy.judges.flows import flow_subject, format_flows, group_by_peers
-from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
-from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.flows import flow_subject, format_flows, group_by_peers
+from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model.facts import (
     Policies,
     PolicyRemoval,

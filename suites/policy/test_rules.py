@@ -10,8 +10,8 @@ from ipaddress import IPv4Address
 from itertools import product
 
 from meshproof import Finding, ObjectRef, Plan, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.policy.conformance.intent import database_pods, intent_of
 from meshproof.analysis.policy.decide import dead_rules
-from meshproof.analysis.policy.judges.intent import database_pods, intent_of
 from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, World
 from meshproof.analysis.policy.read import world_of
 from meshproof.model.facts import (

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from meshproof import Finding, ObjectRef, Plan, Verdict, conclude, gap_findings, not_applicable, requirement
+from meshproof.analysis.policy.conformance.intent import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
-from meshproof.analysis.policy.judges.intent import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.model import Endpoint, World
 from meshproof.analysis.policy.read import world_of
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches, parse_label_selector

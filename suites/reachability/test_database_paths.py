@@ -1,4 +1,4 @@
-"""Judge the paths to the database's own pods and ports (NET-POD-022, NET-POD-023)."""
+"""Verify the paths to the database's own pods and ports (NET-POD-022, NET-POD-023)."""
 
 from __future__ import annotations
 

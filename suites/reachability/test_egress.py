@@ -1,4 +1,4 @@
-"""Judge pod egress to the internet and its SNAT (NET-POD-009)."""
+"""Verify pod egress to the internet and its SNAT (NET-POD-009)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Judge idle connections and the nodes' connection tracking (NET-POD-020, NET-POD-021)."""
+"""Verify idle connections and the nodes' connection tracking (NET-POD-020, NET-POD-021)."""
 
 from __future__ import annotations
 

@@ -46,13 +46,13 @@ def test_pods_reach_each_other_inside_clusters(plan: Plan, reachability: Reachab
 
 
 def check_each_family(
-    plan: Plan, matrix: ReachabilityMatrix, judge: Callable[[ReachabilityMatrix], Verdict]
+    plan: Plan, matrix: ReachabilityMatrix, evaluate: Callable[[ReachabilityMatrix], Verdict]
 ) -> Verdict:
     """Return the worse of the IPv4 and IPv6 verdicts with the findings of both; for IPv4 only, the first."""
-    ipv4 = judge(matrix)
+    ipv4 = evaluate(matrix)
     if not plan.dual_stack or ipv4.outcome is Outcome.NOT_APPLICABLE:
         return ipv4
-    ipv6 = judge(matrix.ipv6 or ReachabilityMatrix((), (), ()))
+    ipv6 = evaluate(matrix.ipv6 or ReachabilityMatrix((), (), ()))
     ipv6 = replace(ipv6, findings=_mark(ipv6.findings), gaps=_mark(ipv6.gaps))
     worse, better = sorted((ipv4, ipv6), key=lambda verdict: -verdict.outcome.rank)
     gaps = (*_gaps(ipv4), *_gaps(ipv6))

@@ -1,4 +1,4 @@
-"""Judge pod latency, jitter and throughput against the node-to-node baseline, the budgets and other node pairs."""
+"""Verify pod latency, jitter and throughput against the node-to-node baseline, the budgets and other node pairs."""
 
 from __future__ import annotations
 

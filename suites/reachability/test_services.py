@@ -1,4 +1,4 @@
-"""Judge the reachability of ClusterIP Services across clusters (NET-POD-008)."""
+"""Verify the reachability of ClusterIP Services across clusters (NET-POD-008)."""
 
 from __future__ import annotations
 

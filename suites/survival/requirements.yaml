@@ -14,7 +14,7 @@ requirements:
         Powers off the primary region or, without power control, kills its database pods and keeps them down, while SQL
         clients in every region read and write. `--outages all` does both to each region in turn; otherwise a remark
         names the other regions. The measured RTO is the longest interval between acknowledgements, per region and
-        table of a temporary database, and for `database.canaries`. The RPO is reported here and judged by DB-SURV-005.
+        table of a temporary database, and for `database.canaries`. The RPO is reported here and evaluated by DB-SURV-005.
       met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
       violated: A table, a canary, or more ranges than predicted are unavailable for longer than `budgets.rto`.
       inconclusive: >-

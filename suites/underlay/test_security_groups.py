@@ -1,6 +1,6 @@
 """Verify that security group rules allow required traffic and deny unauthorized sources (NET-UNDR).
 
-These judges cover every address and port. They complement the probes judged in `meshproof.analysis.underlay.nodes`.
+These checks cover every address and port. They complement the probes evaluated in `meshproof.analysis.underlay.nodes`.
 """
 
 from __future__ import annotations

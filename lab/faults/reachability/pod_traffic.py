@@ -52,7 +52,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.POLICY,
         requirement="NET-POD-004",
         steps=(source_nat(node, f"{tunnelled} snat ip to {node.tunnel_address}"),),
-        # NET-ROUTE-014 judges the same observed source addresses.
+        # NET-ROUTE-014 evaluates the same observed source addresses.
         follows=POD_SNAT | {"NET-ROUTE-014"},
     )
     yield Fault(

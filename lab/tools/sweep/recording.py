@@ -119,7 +119,7 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
             facts = recording.record(family, source.mesh(run, fleet))
         else:
             facts = unrecorded(family, run, fleet)
-        recording.facts[family] = deepcopy(facts)  # judges attach their caches to facts
+        recording.facts[family] = deepcopy(facts)  # checks attach their caches to facts
         return facts
 
     with patch.object(source, "observe", recorded):

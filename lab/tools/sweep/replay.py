@@ -47,7 +47,7 @@ class SweepResult:
     flips: list[str] = field(default_factory=list)
 
 
-def judge(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
+def evaluate(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
     """Call a check without pytest. A family that is absent or an exception makes it inconclusive."""
 
     def lookup(name: str) -> object:
@@ -89,21 +89,21 @@ def select_points(counts: Counter[Request], sample: int | None) -> list[Injectio
 
 @cached_on_facts
 def _baseline(recording: SweepRecording) -> dict[Check, ReplayedVerdict]:
-    return {check: judge(check, recording.fleet.plan, recording.facts) for check in recording.checks}
+    return {check: evaluate(check, recording.fleet.plan, recording.facts) for check in recording.checks}
 
 
 def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
-    """Fail each request of a family in turn, and judge again the checks that read it."""
+    """Fail each request of a family in turn, and evaluate again the checks that read it."""
     plan, result = recording.fleet.plan, SweepResult()
     baseline = {check: each for check, each in _baseline(recording).items() if family in each.families}
     recent = deque([(recording.facts[family], baseline)], maxlen=4)
     for point, facts in _observations(recording, family, result, sample):
-        judged = next((verdicts for known, verdicts in recent if known == facts), {})
-        if not judged:
-            judged = {check: judge(check, plan, recording.facts | {family: facts}) for check in baseline}
-            recent.append((facts, judged))
+        evaluated = next((verdicts for known, verdicts in recent if known == facts), {})
+        if not evaluated:
+            evaluated = {check: evaluate(check, plan, recording.facts | {family: facts}) for check in baseline}
+            recent.append((facts, evaluated))
         for check, before in baseline.items():
-            after = judged[check]
+            after = evaluated[check]
             if is_flip(before, after, point.failure) if point else after.outcome is not before.outcome:
                 cause = f"{point.failure} of {point.request}" if point else "replay without a failure"
                 change = f"{before.outcome.value} -> {after.outcome.value}"

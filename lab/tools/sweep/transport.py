@@ -105,7 +105,7 @@ class SweepTransport:
             patch.setattr(secrets, "token_bytes", lambda size: hashlib.shake_128(b"%a" % (_position(),)).digest(size))
             if self.send != "all":
                 _skip_sleep(patch)
-                # Failures that differ only in their message then give equal facts, which are judged once.
+                # Failures that differ only in their message then give equal facts, which are evaluated once.
                 patch.setattr(ProbeError, "__str__", lambda _: INJECTED)
             yield
 

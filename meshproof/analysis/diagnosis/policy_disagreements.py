@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction
-from meshproof.analysis.policy.judges.connectivity import WorkingPaths
-from meshproof.analysis.policy.judges.flows import flow_subject, format_flows, group_by_peers, observed_flows
-from meshproof.analysis.policy.judges.observed import PROPAGATION_MODES, FlowResult, ObservedFlow, describe_participant
-from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.connectivity import WorkingPaths
+from meshproof.analysis.policy.conformance.flows import flow_subject, format_flows, group_by_peers, observed_flows
+from meshproof.analysis.policy.conformance.observed import (
+    PROPAGATION_MODES,
+    FlowResult,
+    ObservedFlow,
+    describe_participant,
+)
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model.facts import Enforcement, Policies
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan

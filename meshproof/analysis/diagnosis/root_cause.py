@@ -2,7 +2,7 @@
 
 One violation follows from another only if both of these hold:
 
-1. The catalogue links the two requirements. `causes` holds only for effects in a higher layer, and a judge can
+1. The catalogue links the two requirements. `causes` holds only for effects in a higher layer, and a check can
    assign its violation to another layer. `explains` holds whatever the layers are.
 2. Their findings concern the same objects: a region, and for findings about paths a pair of regions and a node.
 
@@ -27,7 +27,7 @@ class Violation:
     """A violated or inconclusive requirement, with the objects that it affects.
 
     Attributes:
-        layer: the layer assigned by the judge; None means that of the requirement.
+        layer: the layer assigned by the check; None means that of the requirement.
         regions: the regions named in the findings; empty means any region.
         pairs: unordered region pairs, if every finding concerns the path between two regions.
         nodes: the nodes, if every finding concerns individual nodes.

@@ -1,1 +1,1 @@
-"""NET-DNS: judges for the cluster DNS configuration and cross-cluster name resolution."""
+"""NET-DNS: what the checks share about the cluster DNS configuration and cross-cluster name resolution."""

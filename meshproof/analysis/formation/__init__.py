@@ -1,1 +1,1 @@
-"""DB-FORM: judges for database membership, scheduling and replica placement."""
+"""DB-FORM: what the checks share about database membership, scheduling and replica placement."""

@@ -1,1 +1,1 @@
-"""NET-POD: judges for pod-to-pod connectivity, Services, egress, latency and throughput."""
+"""NET-POD: what the checks share about pod-to-pod connectivity, Services, egress, latency and throughput."""

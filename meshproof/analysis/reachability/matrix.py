@@ -104,7 +104,7 @@ class Tally:
 
 
 class MatrixView:
-    """Queries on a reachability matrix that the judges share."""
+    """Queries on a reachability matrix that the checks share."""
 
     def __init__(self, matrix: ReachabilityMatrix) -> None:
         self._matrix = matrix

@@ -63,7 +63,7 @@ def unmeasured_regions(plan: Plan, pairs: Iterable[NodePair]) -> list[Finding]:
 
 
 def unanswered(plan: Plan, answered: Mapping[NodePair, bool], observed: str) -> list[Finding]:
-    """Return gaps for the paths that do not work at all, or were not probed. Other requirements judge those."""
+    """Return gaps for the paths that do not work at all, or were not probed. Other requirements evaluate those."""
     places = localize({pair: (not works, 1) for pair, works in answered.items()})
     return [Finding(place.name, "a working path", observed) for place in places] + unmeasured_regions(plan, answered)
 

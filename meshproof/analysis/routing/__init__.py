@@ -1,1 +1,1 @@
-"""NET-ROUTE: judges for BGP sessions, routes, IP pools and convergence."""
+"""NET-ROUTE: what the checks share about BGP sessions, routes, IP pools and convergence."""

@@ -1,1 +1,1 @@
-"""Judge failover, quorum and recovery of the database from recorded outages (DB-SURV)."""
+"""Evaluate failover, quorum and recovery of the database from recorded outages (DB-SURV)."""

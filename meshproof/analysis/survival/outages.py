@@ -1,4 +1,4 @@
-"""Select outages, check that their records are complete, and build the verdicts of the survival judges."""
+"""Select outages, check that their records are complete, and build the verdicts of the survival checks."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def _leaks(outage: Outage) -> list[Finding]:
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:
     """Yield the outages without `outage_gaps`, and append the gaps of the others to `gaps`.
 
-    A refused operation is a gap too, but its outage is still judged: it excuses only its `refused_time`.
+    A refused operation is a gap too, but its outage is still evaluated: it excuses only its `refused_time`.
     """
     for outage in outages:
         unknown = outage_gaps(outage, *parts)
@@ -113,7 +113,7 @@ def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str
 
 
 def sample_size_gaps(outage: Outage, availability: Availability) -> list[Finding]:
-    """Return a gap for each phase with too few acknowledgements. Failure to resume is for the caller to judge."""
+    """Return a gap for each phase with too few acknowledgements. Failure to resume is for the caller to evaluate."""
     phases = [("before the fault", availability.baseline_acks), ("after healing", availability.healed_acks)]
     if availability.resumed:
         phases.insert(1, ("between failover and healing", availability.outage_acks))

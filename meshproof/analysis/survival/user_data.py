@@ -1,4 +1,4 @@
-"""Judge what an outage did to data other than the workload's: unavailable ranges, and the user's canary queries."""
+"""Evaluate what an outage did to data other than the workload's: unavailable ranges, and the user's canary queries."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
     for outage in outages:
         if outage.impact is not None:
             if outage.impact != Impact(ranges=outage.impact.ranges):
-                found.warnings.append(f"{outage.name}: accepted, and not judged: {describe_impact(outage.impact)}")
+                found.warnings.append(f"{outage.name}: accepted, and not evaluated: {describe_impact(outage.impact)}")
             if outage.engine == COCKROACHDB:
                 _check_ranges(plan, outage, outage.impact, found)
             _check_canaries(plan, outage, outage.impact, found)

@@ -1,1 +1,1 @@
-"""NET-UNDR: judges for VPCs, peerings, security groups and node-to-node connectivity."""
+"""NET-UNDR: what the checks share about VPCs, peerings, security groups and node-to-node connectivity."""

@@ -12,7 +12,7 @@ RECORDING = Path(__file__).parents[2] / "demo"
 
 @click.command(params=[*REPORT_OPTIONS])
 def demo(**options: Any) -> None:
-    """Judge a recording of a lab in which one node rejects a BGP route, and write the reports.
+    """Evaluate a recording of a lab in which one node rejects a BGP route, and write the reports.
 
     This needs no cluster, no lab and no privileges. The exit code is 1, as for any run that finds a violation.
     """

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from meshproof.analysis.flows import FlowJudge
+from meshproof.analysis.flows import FlowEvaluator
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.gathering.live import journal_probes
 from meshproof.kube.errors import ProbeError
@@ -61,7 +61,7 @@ def probe(file: Path, source: str, target: str, **options: Any) -> int:
     try:
         with closing(Mesh(fleet, f"probe-{secrets.token_hex(3)}")) as mesh, _probe_pods(mesh) as probes_on:
             flows = FlowProber(mesh, probes_on).run(settle=timedelta(0))
-            verdicts = list(FlowJudge(fleet.plan, flows, read_policies(mesh)).verdicts(flow))
+            verdicts = list(FlowEvaluator(fleet.plan, flows, read_policies(mesh)).verdicts(flow))
     except ProbeError as error:
         raise ProvisionError(redact(str(error)), where=str(file), remedy=f"run `meshproof doctor {file}`") from error
     for each in verdicts:

@@ -1,4 +1,4 @@
-"""`meshproof replay`: judge recorded facts."""
+"""`meshproof replay`: evaluate recorded facts."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from meshproof.cli.pytest_runner import PASS_THROUGH, REPORT_OPTIONS, exec_pytes
 @click.argument("directory", type=click.Path(exists=True, file_okay=False))
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[PYTEST_OPTION]...")
 def replay(directory: str, arguments: tuple[str, ...], **options: Any) -> None:
-    """Judge the facts in DIRECTORY again, without contacting a cluster.
+    """Evaluate the facts in DIRECTORY again, without contacting a cluster.
 
     DIRECTORY is a report directory, or was written by `meshproof run --record`.
     """

@@ -1,6 +1,6 @@
 """Data model of observed cluster, network and database state, with one family of facts per subject.
 
-Each family is a frozen dataclass that round-trips through JSON. Its `gaps` list what could not be observed; a judge
+Each family is a frozen dataclass that round-trips through JSON. Its `gaps` list what could not be observed; a check
 that depends on a missing fact returns inconclusive, never met. The model is the same for every CNI.
 
 Clusters are identified by region name, nodes and pods by their Kubernetes names.

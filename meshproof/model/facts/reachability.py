@@ -102,7 +102,7 @@ class Probe:
 
 @dataclass(frozen=True)
 class ProbeColumns:
-    """One list per field of `Probe`, in probe order, for judges that scan hundreds of thousands of probes."""
+    """One list per field of `Probe`, in probe order, for checks that scan hundreds of thousands of probes."""
 
     source: Sequence[int]
     target: Sequence[int]

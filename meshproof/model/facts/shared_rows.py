@@ -135,7 +135,7 @@ def node_tables(
 def equivalent_nodes(nodes: Iterable[NodeKey], *tables: dict[NodeKey, Any]) -> list[list[NodeKey]]:
     """Group the nodes of each region that share their objects in results of `node_tables`.
 
-    One judgement then holds for a whole group. Nodes without an entry in the first result are left out.
+    One result then holds for a whole group. Nodes without an entry in the first result are left out.
     """
     groups: defaultdict[Hashable, list[NodeKey]] = defaultdict(list)
     for node in nodes:

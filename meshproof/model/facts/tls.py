@@ -170,7 +170,7 @@ class Tls:
     """The fact family "tls".
 
     Attributes:
-        at: the time of observation. Validity is judged against it, so that a replay gives the same verdict.
+        at: the time of observation. Validity is evaluated against it, so that a replay gives the same verdict.
         trusted_cas: the planned CA certificates.
     """
 

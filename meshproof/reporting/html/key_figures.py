@@ -1,4 +1,4 @@
-"""The figures on the first screen. Each is marked by the verdict of the requirements that judge it."""
+"""The figures on the first screen. Each is marked by the verdict of the requirements that evaluate it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from meshproof.reporting.html.policy import database_ports
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, RequirementEntry
 
-JUDGED_BY = {
+EVALUATED_BY = {
     "survival": ("DB-SURV-012",),
     "ports": ("NET-POL-011", "NET-POL-007"),
     "latency": ("NET-POD-017", "NET-POD-012"),
@@ -27,8 +27,8 @@ _STATUSES: dict[Outcome, Status] = {Outcome.MET: "ok", Outcome.VIOLATED: "failed
 
 
 def deciding_requirement(compliance: Compliance, figure: str) -> RequirementEntry | None:
-    """Return the requirement of `JUDGED_BY` that has the worst verdict."""
-    rows = [row for row in compliance.requirements if row.id in JUDGED_BY.get(figure, ())]
+    """Return the requirement of `EVALUATED_BY` that has the worst verdict."""
+    rows = [row for row in compliance.requirements if row.id in EVALUATED_BY.get(figure, ())]
     return next((row for row in rows if row.verdict is worst_outcome(each.verdict for each in rows)), None)
 
 

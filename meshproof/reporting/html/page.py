@@ -16,7 +16,7 @@ from meshproof.model.facts import Enforcement, Federation, Mtu, PathPerformance,
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.header import header_fields
-from meshproof.reporting.html.key_figures import JUDGED_BY, deciding_requirement, key_figures
+from meshproof.reporting.html.key_figures import EVALUATED_BY, deciding_requirement, key_figures
 from meshproof.reporting.html.matrices import build_matrices
 from meshproof.reporting.html.outages import outage_rows
 from meshproof.reporting.html.policy import access_rows
@@ -53,11 +53,13 @@ def _measurements(run: FinishedRun) -> dict[str, Any]:
     plan = run.fleet.plan
     probes, performance = run.facts("reachability", ReachabilityMatrix), run.facts("performance", PathPerformance)
     matrices = build_matrices(plan, probes, performance, run.facts("mtu", Mtu))
-    judged = {name: deciding_requirement(run.compliance, name) for name in JUDGED_BY}
-    matrices |= {name: each.agreeing_with(row.verdict) for name, each in matrices.items() if (row := judged.get(name))}
+    evaluated = {name: deciding_requirement(run.compliance, name) for name in EVALUATED_BY}
+    matrices |= {
+        name: each.agreeing_with(row.verdict) for name, each in matrices.items() if (row := evaluated.get(name))
+    }
     enforcement, outages = run.facts("enforcement", Enforcement), outage_rows(run)
     return {
-        "judged": judged,
+        "evaluated": evaluated,
         "outage_rows": outages,
         "figures": key_figures(run, plan, outages),
         "plan": plan,

@@ -158,7 +158,7 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
 
 
 def failed_outage(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:
-    """Return a record with only a gap for an experiment that failed, so that the others can still be judged."""
+    """Return a record with only a gap for an experiment that failed, so that the others can still be evaluated."""
     assert plan.database is not None
     return Outage(
         name=experiment.name,

@@ -442,7 +442,7 @@ class _ExperimentRun:
     def _has_enough_samples(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], since: float
     ) -> bool:
-        """Return whether the judges have enough samples for the fault to be healed."""
+        """Return whether the checks have enough samples for the fault to be healed."""
         mode, timing = self._experiment.mode, self._context.timing
         survivors = [name for name in self._regions if name not in targets]
         if mode in DATA_PLANE_INTACT and time.monotonic() - since < timing.min_fault.total_seconds():

@@ -1,4 +1,4 @@
-"""Wait for replica moves to finish, so that a transient placement is not judged."""
+"""Wait for replica moves to finish, so that a transient placement is not evaluated."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 
-from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability

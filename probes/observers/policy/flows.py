@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeAlias
 
-from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
+from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome

@@ -1,6 +1,6 @@
 """Probe policy enforcement for a pod that gets the database labels while running, and for a recreated pod.
 
-One connection is held open during relabelling. Its result is recorded but not judged.
+One connection is held open during relabelling. Its result is recorded but not evaluated.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ def isolated(mesh: Mesh, pods: Sequence[ProbePod]) -> Iterator[None]:
 
 
 def is_temporary(policy: KubeObject) -> bool:
-    """Return whether `isolated` created the policy. The label alone must not hide a policy from the judges."""
+    """Return whether `isolated` created the policy. The label alone must not hide a policy from the checks."""
     metadata = policy["metadata"]
     return OWNED in (metadata.get("labels") or {}) and policy.get("spec") == _spec(metadata["name"])
 

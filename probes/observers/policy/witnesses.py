@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from meshproof.analysis.policy.judges.closed_world import evaluate_remainder, probe_addresses
-from meshproof.analysis.policy.judges.observed import FlowResult, resolve_trials
-from meshproof.analysis.policy.judges.predicted import endpoint_of
+from meshproof.analysis.policy.conformance.closed_world import evaluate_remainder, probe_addresses
+from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
+from meshproof.analysis.policy.conformance.predicted import endpoint_of
 from meshproof.analysis.policy.model import Endpoint, World
 from meshproof.analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
 from meshproof.analysis.policy.remainder.search import ExcessFlows

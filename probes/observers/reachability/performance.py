@@ -133,7 +133,7 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
     """Time "tcp" handshakes or "icmp" echoes. The kernel replies to both, so the target's load does not matter."""
 
     def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
-        # One at a time: simultaneous handshakes wait in the same queues, and the judges assume independent samples.
+        # One at a time: simultaneous handshakes wait in the same queues, and the checks assume independent samples.
         batch = {"kind": kind, "timeout": TIMEOUT_S, "window": 1, "max_failures": 4 if kind == "tcp" else 2}
         targets = (prober.target(pair, "tcp") for pair in pairs)
         rows = ([address, port if kind == "tcp" else 0, identity] for address, port, identity in targets)

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.analysis.policy.judges.closed_world import remainder_findings
+from meshproof.analysis.policy.conformance.closed_world import remainder_findings
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import Enforcement
 from meshproof.model.plan import Cni, PolicyRole

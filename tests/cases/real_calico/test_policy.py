@@ -26,8 +26,8 @@ from meshproof.suites.policy.test_denied import (
     test_undeclared_ingress_is_denied,
 )
 from meshproof.suites.policy.test_propagation import test_policy_applies_to_changed_pods
-from tests.unit.analysis.policy.judges import policy_world as world
-from tests.unit.analysis.policy.judges.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
+from tests.unit.analysis.policy.conformance import policy_world as world
+from tests.unit.analysis.policy.conformance.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
 
 DENY_JUDGES = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
 ALLOW_JUDGES = (

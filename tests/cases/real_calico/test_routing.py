@@ -1,4 +1,4 @@
-"""Test the routing judges on captured Calico output. Each former false alarm is paired with a real fault."""
+"""Test the routing checks on captured Calico output. Each former false alarm is paired with a real fault."""
 
 from dataclasses import replace
 from datetime import timedelta

@@ -1,4 +1,4 @@
-"""Map requirement ids to judges, and run them on a set of synthetic facts."""
+"""Map requirement ids to checks, and run them on a set of synthetic facts."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.analysis.flows import FlowJudge, FlowLayer
+from meshproof.analysis.flows import FlowEvaluator, FlowLayer
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, LabelledNamespace, Policies, PolicyObject, ProbeOutcome
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
@@ -78,7 +78,7 @@ class Network(Mesh):
 
     def verdicts(self, source, target, port=443, **keys):
         flow = DeclaredFlow("flow", source, target, port, **keys)
-        return list(FlowJudge(*self.observe(flow)).verdicts(flow))
+        return list(FlowEvaluator(*self.observe(flow)).verdicts(flow))
 
     def verdict(self, target, **keys):
         (verdict,) = self.verdicts(f"web@{EAST}", target, **keys)

@@ -1,4 +1,4 @@
-"""Test the judges on sampled node pairs and shared rows, and that the number of probes grows linearly."""
+"""Test the checks on sampled node pairs and shared rows, and that the number of probes grows linearly."""
 
 from __future__ import annotations
 

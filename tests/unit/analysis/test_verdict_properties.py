@@ -1,4 +1,4 @@
-"""Properties that hold for every judge, and edge cases of individual judges."""
+"""Properties that hold for every judge, and edge cases of individual checks."""
 
 from __future__ import annotations
 

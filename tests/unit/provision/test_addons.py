@@ -1,4 +1,4 @@
-"""The add-on stage's command lines, and its manifests as checked by the linter and the judges."""
+"""The add-on stage's command lines, and its manifests as checked by the linter and the checks."""
 
 from __future__ import annotations
 

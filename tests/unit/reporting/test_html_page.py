@@ -7,7 +7,7 @@ import pytest
 from meshproof.analysis.drift.model import Category, Change, Drift
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Tls
-from meshproof.reporting.html.key_figures import JUDGED_BY
+from meshproof.reporting.html.key_figures import EVALUATED_BY
 from meshproof.reporting.html.page import render_html
 from meshproof.storage.facts import read_facts
 from tests.browser import chromium
@@ -69,8 +69,8 @@ def test_green_first_screen_has_the_key_figures_and_healthy_matrices_are_collaps
 
 
 def test_no_figure_is_marked_healthy_against_its_verdict(browser, tmp_path):
-    assert {name for names in JUDGED_BY.values() for name in names} <= set(IDS)
-    browser.open(write_page(finished_run(tmp_path, {names[0]: "too slow" for names in JUDGED_BY.values()})))
+    assert {name for names in EVALUATED_BY.values() for name in names} <= set(IDS)
+    browser.open(write_page(finished_run(tmp_path, {names[0]: "too slow" for names in EVALUATED_BY.values()})))
     assert browser.texts("#figures .ok, #regions-latency .ok, #regions-mtu .ok, #nodes-latency") == []
     assert len(browser.texts("#figures .failed")) == 4
 

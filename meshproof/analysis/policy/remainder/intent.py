@@ -18,7 +18,7 @@ NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
 """The customary address of NodeLocal DNSCache."""
 
 _NAMED_PORT = Has(flows.PORT_NAME[PORT])
-"""Named ports of declared peers are judged on the pods that exist: a future pod could give a name any number."""
+"""Named ports of declared peers are evaluated on the pods that exist: a future pod could give a name any number."""
 
 
 def intended_flows(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, direction: Direction) -> Selector:

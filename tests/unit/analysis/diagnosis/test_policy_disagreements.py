@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
-from tests.unit.analysis.policy.judges.policy_world import (
+from tests.unit.analysis.policy.conformance.policy_world import (
     CONSOLE,
     EAST,
     OTHER_PORT,

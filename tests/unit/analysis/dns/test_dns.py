@@ -1,4 +1,4 @@
-"""Test the NET-DNS judges on synthetic facts for Calico and Cilium."""
+"""Test the NET-DNS checks on synthetic facts for Calico and Cilium."""
 
 from dataclasses import replace
 from ipaddress import IPv4Address

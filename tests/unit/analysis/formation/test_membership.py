@@ -1,4 +1,4 @@
-"""Test the DB-FORM judges for membership, versions and client access."""
+"""Test the DB-FORM checks for membership, versions and client access."""
 
 from dataclasses import replace
 

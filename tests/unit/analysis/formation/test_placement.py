@@ -1,4 +1,4 @@
-"""Test quorum arithmetic against a brute-force model, and the replica placement judges."""
+"""Test quorum arithmetic against a brute-force model, and the replica placement checks."""
 
 from dataclasses import replace
 

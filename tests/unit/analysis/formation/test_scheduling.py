@@ -1,4 +1,4 @@
-"""Test the judges of the database's pods, volumes, node capacity, disruption budgets, namespaces and role bindings."""
+"""Test the checks of the database's pods, volumes, node capacity, disruption budgets, namespaces and role bindings."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Test the encapsulation judges on synthetic captures and crafted packets."""
+"""Test the encapsulation checks on synthetic captures and crafted packets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Test the judges of path MTU, bulk transfers and tunnel settings on synthetic facts."""
+"""Test the checks of path MTU, bulk transfers and tunnel settings on synthetic facts."""
 
 from __future__ import annotations
 

@@ -1,19 +1,19 @@
-"""AdminNetworkPolicy and BaselineAdminNetworkPolicy in the evaluator, the remainder, the judges and the linter."""
+"""AdminNetworkPolicy and BaselineAdminNetworkPolicy in the evaluator, the remainder, the checks and the linter."""
 
 import json
 from dataclasses import replace
 
 import pytest
 
+from meshproof.analysis.policy.conformance.closed_world import remainder_findings
 from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.judges.closed_world import remainder_findings
 from meshproof.analysis.policy.model import Flow, Protocol
 from meshproof.analysis.policy.read import world_of
 from meshproof.model.facts import PolicyObject
 from meshproof.model.plan import Cni
 from meshproof.suites.policy.test_rules import test_selectors_are_satisfiable
 from tests.topologies import vary
-from tests.unit.analysis.policy.judges import policy_world as world
+from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.test_lint import lint_texts
 from tests.unit.analysis.policy.test_remainder import (
     CALICO,

@@ -18,7 +18,7 @@ from meshproof.analysis.policy.remainder.search import compute_remainder
 from meshproof.analysis.policy.selectors.satisfiable import selector_keys, solve
 from tests.unit.analysis.policy import test_additive_properties as union
 from tests.unit.analysis.policy.calico import test_against_reference as calico
-from tests.unit.analysis.policy.judges.policy_world import EAST, PLAN, address
+from tests.unit.analysis.policy.conformance.policy_world import EAST, PLAN, address
 from tests.unit.analysis.policy.vectors import flow_vectors
 
 INGRESS, EGRESS = Direction

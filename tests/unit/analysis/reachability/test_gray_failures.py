@@ -1,4 +1,4 @@
-"""Sampling, statistics, localization and the judges of gray failures, on synthetic facts."""
+"""Sampling, statistics, localization and the checks of gray failures, on synthetic facts."""
 
 from collections import Counter
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Test the reachability judges on a sampled matrix."""
+"""Test the reachability checks on a sampled matrix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Test the judges and observers for `cni.kind: native`."""
+"""Test the checks and observers for `cni.kind: native`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Synthetic outage records for the survival judges."""
+"""Synthetic outage records for the survival checks."""
 
 from __future__ import annotations
 

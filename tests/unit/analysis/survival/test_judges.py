@@ -1,4 +1,4 @@
-"""The met, violated and inconclusive cases of the survival judges."""
+"""The met, violated and inconclusive cases of the survival checks."""
 
 from __future__ import annotations
 

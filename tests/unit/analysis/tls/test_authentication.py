@@ -1,4 +1,4 @@
-"""Test the SEC-TLS judges of handshakes and logins, including their positive controls."""
+"""Test the SEC-TLS checks of handshakes and logins, including their positive controls."""
 
 from dataclasses import replace
 from datetime import timedelta

@@ -1,4 +1,4 @@
-"""Test the SEC-TLS judges of Secrets, mounted keys and certificates."""
+"""Test the SEC-TLS checks of Secrets, mounted keys and certificates."""
 
 from dataclasses import replace
 from datetime import timedelta

@@ -1,4 +1,4 @@
-"""Build conforming cloud facts from lab topologies, and run the judges that read them."""
+"""Build conforming cloud facts from lab topologies, and run the checks that read them."""
 
 from __future__ import annotations
 

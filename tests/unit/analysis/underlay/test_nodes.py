@@ -1,4 +1,4 @@
-"""Test the judges of node connectivity, port exposure, sysctls, capacity, clocks and peering loss."""
+"""Test the checks of node connectivity, port exposure, sysctls, capacity, clocks and peering loss."""
 
 from dataclasses import dataclass, replace
 from functools import cache

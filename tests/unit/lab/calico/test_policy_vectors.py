@@ -1,4 +1,4 @@
-"""Test the lab's independent Calico policy compiler against the judges' test vectors."""
+"""Test the lab's independent Calico policy compiler against the checks' test vectors."""
 
 from ipaddress import IPv4Address
 

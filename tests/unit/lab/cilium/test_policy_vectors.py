@@ -1,4 +1,4 @@
-"""Test the lab's independent Cilium policy compiler against the judges' test vectors."""
+"""Test the lab's independent Cilium policy compiler against the checks' test vectors."""
 
 from __future__ import annotations
 

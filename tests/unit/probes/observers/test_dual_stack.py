@@ -29,8 +29,8 @@ from meshproof.suites.policy.test_denied import (
     test_undeclared_ingress_is_denied,
 )
 from meshproof.suites.reachability.test_matrix import check_between_clusters, check_each_family
-from tests.unit.analysis.policy.judges import policy_world as world
-from tests.unit.analysis.policy.judges.test_ipv6 import PLAN, POLICIES, ipv6_of
+from tests.unit.analysis.policy.conformance import policy_world as world
+from tests.unit.analysis.policy.conformance.test_ipv6 import PLAN, POLICIES, ipv6_of
 
 UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
 PODS = {

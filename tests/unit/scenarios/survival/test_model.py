@@ -1,4 +1,4 @@
-"""The real runner and judges on the model of CockroachDB: healthy, and with each planted fault."""
+"""The real runner and checks on the model of CockroachDB: healthy, and with each planted fault."""
 
 from __future__ import annotations
 

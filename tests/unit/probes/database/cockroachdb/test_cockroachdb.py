@@ -1,4 +1,4 @@
-"""Test the CockroachDB adapter and the judges together against a fake cluster of each release."""
+"""Test the CockroachDB adapter and the checks together against a fake cluster of each release."""
 
 import shlex
 import socket

@@ -1,4 +1,4 @@
-"""Samples of DNS servers: which paths are taken, and what the real agent and the judges make of faulty servers."""
+"""Samples of DNS servers: which paths are taken, and what the real agent and the checks make of faulty servers."""
 
 from contextlib import ExitStack
 from dataclasses import replace

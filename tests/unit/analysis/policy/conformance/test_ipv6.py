@@ -1,18 +1,18 @@
-"""IPv6 addresses and CIDRs in policy evaluation, the remainder and the judges."""
+"""IPv6 addresses and CIDRs in policy evaluation, the remainder and the checks."""
 
 from dataclasses import replace
 from ipaddress import IPv6Network
 
 import pytest
 
+from meshproof.analysis.policy.conformance.closed_world import remainder_findings
 from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.judges.closed_world import remainder_findings
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import test_database_pods_reach_peers_and_dependencies
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
 from tests.unit.analysis.policy import test_remainder as remainder
-from tests.unit.analysis.policy.judges import policy_world as world
+from tests.unit.analysis.policy.conformance import policy_world as world
 
 CIDRS = {name: IPv6Network(f"fd00:{number}::/64") for number, name in enumerate(world.REGIONS, 1)}
 PLAN = replace(world.PLAN, regions=tuple(replace(each, ipv6_pod_cidr=CIDRS[each.name]) for each in world.PLAN.regions))

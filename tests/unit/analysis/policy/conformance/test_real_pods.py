@@ -1,11 +1,11 @@
-"""Tests for the NET-POL judges with probes from the real database pods, and with a policy in their namespace."""
+"""Tests for the NET-POL checks with probes from the real database pods, and with a policy in their namespace."""
 
 from dataclasses import replace
 from itertools import permutations, product
 
 import pytest
 
-from meshproof.analysis.policy.judges.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import Enforcement, Gap, PeerKind, ProbeOutcome
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
@@ -22,7 +22,7 @@ from meshproof.suites.policy.test_denied import (
     test_undeclared_ingress_is_denied,
 )
 from meshproof.suites.policy.test_propagation import test_policy_applies_to_changed_pods
-from tests.unit.analysis.policy.judges.policy_world import (
+from tests.unit.analysis.policy.conformance.policy_world import (
     CONSOLE,
     EAST,
     ETCD,

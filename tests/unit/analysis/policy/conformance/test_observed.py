@@ -1,4 +1,4 @@
-"""Tests for the NET-POL judges that use probe results."""
+"""Tests for the NET-POL checks that use probe results."""
 
 import json
 from dataclasses import replace
@@ -6,8 +6,8 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.policy.judges.intent import is_intended
-from meshproof.analysis.policy.judges.observed import ObservedFlow
+from meshproof.analysis.policy.conformance.intent import is_intended
+from meshproof.analysis.policy.conformance.observed import ObservedFlow
 from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
 from meshproof.model.plan import CLIENT, AllowedFlow, Cni
@@ -28,7 +28,7 @@ from meshproof.suites.policy.test_propagation import (
     test_policy_applies_to_changed_pods,
 )
 from tests.topologies import vary
-from tests.unit.analysis.policy.judges.policy_world import (
+from tests.unit.analysis.policy.conformance.policy_world import (
     CONSOLE,
     EAST,
     ETCD,

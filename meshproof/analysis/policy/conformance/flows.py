@@ -6,15 +6,15 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from meshproof.analysis.policy.judges.connectivity import WorkingPaths
-from meshproof.analysis.policy.judges.intent import is_intended
-from meshproof.analysis.policy.judges.observed import (
+from meshproof.analysis.policy.conformance.connectivity import WorkingPaths
+from meshproof.analysis.policy.conformance.intent import is_intended
+from meshproof.analysis.policy.conformance.observed import (
     FlowResult,
     ObservedFlow,
     describe_participant,
     resolve_trials,
 )
-from meshproof.analysis.policy.judges.predicted import USE_REAL_PODS, PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode
 from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings

@@ -1,4 +1,4 @@
-"""Tests for the NET-POL judges that use policy objects and labels."""
+"""Tests for the NET-POL checks that use policy objects and labels."""
 
 import json
 from dataclasses import replace
@@ -20,7 +20,7 @@ from meshproof.suites.policy.test_scopes import (
     test_selectors_name_their_cluster_and_namespace,
 )
 from tests.topologies import azure_cilium
-from tests.unit.analysis.policy.judges.policy_world import (
+from tests.unit.analysis.policy.conformance.policy_world import (
     EAST,
     PLAN,
     WEST,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshproof.analysis.formation.members import database_of, planned_members
-from meshproof.analysis.policy.judges.observed import ObservedFlow, role_of
+from meshproof.analysis.policy.conformance.observed import ObservedFlow, role_of
 from meshproof.analysis.policy.model import Endpoint, EndpointKind
 from meshproof.model.facts import PeerKind, Policies, PolicyEndpoint, ProbeMode
 from meshproof.model.plan import DATABASE, ExternalFlow, Plan, PolicyPlan

@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from meshproof.analysis.policy.judges.access_table import render_access_table
+from meshproof.analysis.policy.conformance.access_table import render_access_table
 from meshproof.model.facts import PeerKind
-from tests.unit.analysis.policy.judges.policy_world import (
+from tests.unit.analysis.policy.conformance.policy_world import (
     EAST,
     OTHER_PORT,
     PLAN,

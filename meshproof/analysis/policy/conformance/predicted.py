@@ -12,11 +12,11 @@ from itertools import product
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.evaluation import SPECIAL_PORTS
 from meshproof.analysis.policy.cluster_dns import dns_pods
+from meshproof.analysis.policy.conformance.intent import database_pods, intent_of, is_intended
+from meshproof.analysis.policy.conformance.network_sets import with_probes_listed
+from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, role_of
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import API_SERVER
-from meshproof.analysis.policy.judges.intent import database_pods, intent_of, is_intended
-from meshproof.analysis.policy.judges.network_sets import with_probes_listed
-from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow, role_of
 from meshproof.analysis.policy.model import Decision, DirectionDecision, Endpoint, EndpointKind, Flow, Protocol, World
 from meshproof.analysis.policy.port_classes import partition_ports
 from meshproof.analysis.policy.read import world_of

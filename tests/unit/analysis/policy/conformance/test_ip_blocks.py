@@ -11,7 +11,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import test_database_pods_reach_peers_and_dependencies
 from meshproof.suites.policy.test_rules import test_every_selector_matches_something
 from tests.topologies import vary
-from tests.unit.analysis.policy.judges import policy_world as world
+from tests.unit.analysis.policy.conformance import policy_world as world
 
 TESTS = world.PARTICIPANTS[world.role(world.EAST)].namespace
 PLAN = vary(world.PLAN, cni=Cni.NATIVE, policy=replace(world.PLAN.policy, namespace=TESTS))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from meshproof.analysis.policy.judges.observed import FlowResult, ObservedFlow
+from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow
 from meshproof.model.facts import Participant
 
 _Location = tuple[str, int, str]
