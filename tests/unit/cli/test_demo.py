@@ -32,7 +32,7 @@ def test_names_the_rejected_route(tmp_path):
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert report["root_cause"]["requirement"] == "NET-ROUTE-008"
-    predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet), {})
+    predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))
     assert predicted.counts["not-applicable"] == report["counts"]["not-applicable"], "`doctor` counts as a run does"
     stale = [
         row["id"] for row in report["requirements"] if row["verdict"] == "inconclusive" and not row["follows_from"]
