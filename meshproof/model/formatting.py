@@ -20,6 +20,7 @@ MAX_EXCEPTIONS = 2
 """Up to this many unaffected members are listed as "all ... but X" instead of listing the affected ones."""
 
 Location = TypeVar("Location", bound=Hashable)
+Key = TypeVar("Key", bound=Hashable)
 Item = TypeVar("Item")
 
 
@@ -68,6 +69,14 @@ def describe_members(
     if 0 < len(others) <= MAX_EXCEPTIONS < len(members):
         return Subject(f"all {noun} but {format_list(others)}", *parts, *names)
     return format_list([*parts, *([format_list(names)] if names else [])])
+
+
+def grouped(pairs: Iterable[tuple[Key, Item]]) -> defaultdict[Key, list[Item]]:
+    """Collect the items of (key, item) pairs by key, both in order of appearance. An unknown key has an empty list."""
+    groups: defaultdict[Key, list[Item]] = defaultdict(list)
+    for key, item in pairs:
+        groups[key].append(item)
+    return groups
 
 
 def group_by_location(deviations: Iterable[tuple[Location, Item]]) -> list[tuple[frozenset[Location], list[Item]]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address
 from itertools import permutations
 
@@ -20,7 +20,6 @@ from meshproof.model.facts import (
     CloudNetworks,
     CraftedTunnelPacket,
     EncapsulationFacts,
-    Instance,
     Inventory,
     PacketOrigin,
     ProbeEndpoint,
@@ -29,7 +28,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.encapsulation import EncryptionCapture
 from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
-from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_pair_gaps, qualify_name
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, grouped, missing_pair_gaps, qualify_name
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
@@ -53,15 +52,6 @@ def test_packets_between_clusters_are_encapsulated(
         for name, content in pcap_files(encapsulation.captures).items():
             evidence.data(name, content)
     return verdict
-
-
-@requirement(
-    "NET-MTU-009", needs=["node-probes", "outside"], tested_if="probes.capture is set and a node has a public address"
-)
-def test_external_tunnel_packets_reach_no_pod(
-    plan: Plan, encapsulation: EncapsulationFacts, underlay: Underlay, networks: CloudNetworks
-) -> Verdict:
-    return check_external_tunnel_packets(plan, encapsulation, underlay, networks.instances)
 
 
 def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing, facts: EncapsulationFacts) -> Verdict:
@@ -153,17 +143,22 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
     )
 
 
-def check_external_tunnel_packets(
-    plan: Plan, facts: EncapsulationFacts, underlay: Underlay, instances: Iterable[Instance] = ()
+@requirement(
+    "NET-MTU-009", needs=["node-probes", "outside"], tested_if="probes.capture is set and a node has a public address"
+)
+def test_external_tunnel_packets_reach_no_pod(
+    plan: Plan, encapsulation: EncapsulationFacts, underlay: Underlay, networks: CloudNetworks
 ) -> Verdict:
     """Verify that tunnel packets from an external host reach no pod (NET-MTU-009)."""
     expected = "tunnel packets from hosts that are not nodes of the mesh are dropped"
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable(expected, NO_ENCAPSULATION)
-    if facts.skip_reason:
-        return not_tested(expected, facts.skip_reason, opt_in=True)
-    controls = _by_target(packet for packet in facts.crafted if packet.sender is PacketOrigin.MESH_NODE)
-    external = [packet for packet in facts.crafted if packet.sender is PacketOrigin.EXTERNAL]
+    if encapsulation.skip_reason:
+        return not_tested(expected, encapsulation.skip_reason, opt_in=True)
+    controls = grouped(
+        ((each.region, each.node), each) for each in encapsulation.crafted if each.sender is PacketOrigin.MESH_NODE
+    )
+    external = [packet for packet in encapsulation.crafted if packet.sender is PacketOrigin.EXTERNAL]
     violations: defaultdict[str, list[CraftedTunnelPacket]] = defaultdict(list)
     gaps = []
     probed: defaultdict[NodeKey, set[str]] = defaultdict(set)
@@ -178,7 +173,7 @@ def check_external_tunnel_packets(
             gaps.append(Finding(PathRef(packet.from_host, node), "a delivery result", packet.detail or "unknown"))
         elif not any(control.arrived for control in controls.get((packet.region, packet.node), ())):
             gaps.append(Finding(PathRef(packet.from_host, node), "control packets from nodes", "none arrived"))
-    unexposed = {str(instance.address) for instance in instances if instance.public_address is None}
+    unexposed = {str(instance.address) for instance in networks.instances if instance.public_address is None}
     private = {node for node, addresses in probed.items() if addresses <= unexposed}
     if private and private == controls.keys() and not violations:
         return not_tested(expected, "needs a node with a public address", opt_in=True)
@@ -205,7 +200,7 @@ def check_external_tunnel_packets(
             )
             for sender, delivered in violations.items()
         ],
-        gaps=[*gap_findings(facts.gaps, "crafted", "external_hosts"), *gaps],
+        gaps=[*gap_findings(encapsulation.gaps, "crafted", "external_hosts"), *gaps],
     )
 
 
@@ -269,13 +264,6 @@ def _uncaptured_directions(plan: Plan, facts: EncapsulationFacts) -> Iterator[Fi
         for source, target in [_direction(capture, packet)]
     }
     yield from missing_pair_gaps(plan, seen, "marked packets", "no marked packet was captured")
-
-
-def _by_target(packets: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, list[CraftedTunnelPacket]]:
-    by_node: defaultdict[NodeKey, list[CraftedTunnelPacket]] = defaultdict(list)
-    for packet in packets:
-        by_node[packet.region, packet.node].append(packet)
-    return by_node
 
 
 def _node(endpoint: ProbeEndpoint) -> NodeKey:

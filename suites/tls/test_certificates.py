@@ -34,11 +34,6 @@ NODE, ROOT = "node", "root"
 """The principals that CockroachDB requires."""
 
 
-@requirement("SEC-TLS-007")
-def test_common_names_and_key_usages(plan: Plan, tls: Tls, workloads: Workloads) -> Verdict:
-    return check_subjects(plan, tls, workloads)
-
-
 @requirement("SEC-TLS-003")
 def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
     """Verify that the Secrets of all regions hold exactly the planned CA certificates."""
@@ -61,7 +56,7 @@ def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
         measured=format_values(f"{ca.subject} {ca.fingerprint[:16]}" for _, _, bundle in bundles for ca in bundle),
         violations=violations,
         gaps=[
-            *_secret_gaps(tls),
+            *gap_findings(tls.gaps, "secrets"),
             *gap_findings(tls.gaps, "files"),
             *missing_region_gaps(plan, {region for region, *_ in bundles}, CA_ENTRY),
         ],
@@ -165,7 +160,7 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
         measured=format_groups(((region, each.key[:16]) for _, region, each in certificates), "public key digest"),
         violations=violations,
         gaps=[
-            *_secret_gaps(tls),
+            *gap_findings(tls.gaps, "secrets"),
             *_without_node_certificate(plan, tls),
             *gap_findings(tls.gaps, "presented"),
             *(
@@ -181,11 +176,12 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-def check_subjects(plan: Plan, tls: Tls, workloads: Workloads | None = None) -> Verdict:
+@requirement("SEC-TLS-007")
+def test_common_names_and_key_usages(plan: Plan, tls: Tls, workloads: Workloads) -> Verdict:
     """Verify the principals and extended key usages of node and client certificates."""
     database = database_of(plan)
     violations, examined = [], 0
-    gaps = [*_secret_gaps(tls), *_without_node_certificate(plan, tls)]
+    gaps = [*gap_findings(tls.gaps, "secrets"), *_without_node_certificate(plan, tls)]
     split = {(entry.region, entry.secret) for entry in tls.secrets if entry.entry == f"client.{NODE}.crt"}
     for entry in _planned_entries(plan, tls):
         if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or entry.entry.startswith("ca-") or not entry.certificates:
@@ -196,7 +192,7 @@ def check_subjects(plan: Plan, tls: Tls, workloads: Workloads | None = None) -> 
         if entry.secret == secret_names(database, tls.secrets, entry.region)[1]:
             expected = ROOT
         only_serves = is_node and (entry.region, entry.secret) in split
-        mapping = _principal_map(workloads, entry.region) if workloads else {}
+        mapping = _principal_map(workloads, entry.region)
         if not only_serves and expected not in principals(certificate, mapping):
             finding = Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject)
             if mapping is None:
@@ -289,7 +285,7 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
     expected = [(CA_ENTRY, f"{stem}.crt", f"{stem}.key") for stem in (NODE, f"client.{ROOT}")]
     unobserved = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
-    violations, gaps = [], _secret_gaps(tls)
+    violations, gaps = [], gap_findings(tls.gaps, "secrets")
     for region in regions:
         # The operator takes the CA from a ConfigMap.
         mounts_ca = any(file.ca_bundle for file in tls.files if file.region == region)
@@ -448,10 +444,6 @@ def _planned_entries(plan: Plan, tls: Tls) -> Iterator[SecretEntry]:
 
 def _is_key_pair(certificate: SecretEntry, key: SecretEntry) -> bool:
     return key.private_key in {leaf.key for leaf in certificate.certificates[:1]}
-
-
-def _secret_gaps(tls: Tls) -> list[Finding]:
-    return gap_findings(tls.gaps, "secrets")
 
 
 def _describe_entry(entry: SecretEntry) -> str:

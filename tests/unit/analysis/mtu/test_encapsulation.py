@@ -12,6 +12,7 @@ from meshproof.model.facts import (
     Addressing,
     Capture,
     CapturedPacket,
+    CloudNetworks,
     CraftedTunnelPacket,
     EncapsulationFacts,
     Gap,
@@ -27,8 +28,8 @@ from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.suites.mtu.test_encapsulation import (
     check_encapsulated,
-    check_external_tunnel_packets,
     pcap_files,
+    test_external_tunnel_packets_reach_no_pod,
 )
 from meshproof.suites.underlay.test_encapsulation import (
     test_tunnels_are_closed_to_internet,
@@ -133,7 +134,9 @@ def build_facts(**changes):
 def verdicts(facts, plan=PLAN, underlay=None):
     return {
         "NET-MTU-004": check_encapsulated(plan, inventory(), Addressing((), ()), facts),
-        "NET-MTU-009": check_external_tunnel_packets(plan, facts, underlay or admin_ssh_control(LAB)),
+        "NET-MTU-009": test_external_tunnel_packets_reach_no_pod(
+            plan, facts, underlay or admin_ssh_control(LAB), CloudNetworks(())
+        ),
         "NET-UNDR-010": test_underlay_carries_tunnel_packets(plan, inventory(), facts),
     }
 
@@ -415,4 +418,6 @@ def test_private_nodes_need_no_public_control(count, arrived, outcome):
         for packet in build_facts().crafted
     )
     facts = build_facts(crafted=crafted)
-    assert check_external_tunnel_packets(LAB.plan, facts, admin_ssh_control(LAB), private.values()).outcome == outcome
+    networks = CloudNetworks((), instances=tuple(private.values()))
+    verdict = test_external_tunnel_packets_reach_no_pod(LAB.plan, facts, admin_ssh_control(LAB), networks)
+    assert verdict.outcome == outcome

@@ -2,15 +2,16 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
-from meshproof.model.facts import Gap, SecretEntry
+from meshproof.model.facts import Gap, SecretEntry, Workloads
 from meshproof.model.verdict import Outcome
 from meshproof.suites.tls.test_certificates import (
-    check_subjects,
     test_all_regions_trust_planned_ca,
     test_certificate_validity,
+    test_common_names_and_key_usages,
     test_key_file_modes,
     test_node_and_client_secrets_exist,
     test_node_certificates_are_regional,
@@ -34,6 +35,7 @@ from tests.unit.analysis.tls.tls_world import (
     without,
 )
 
+check_subjects = partial(test_common_names_and_key_usages, workloads=Workloads())
 JUDGES = (
     test_privileged_keys_are_not_exposed,
     test_key_file_modes,
