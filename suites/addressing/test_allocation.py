@@ -16,7 +16,14 @@ from meshproof.model.facts import (
     Inventory,
     MeshConfiguration,
 )
-from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.formatting import (
+    format_list,
+    group_by_location,
+    grouped,
+    missing_region_gaps,
+    pluralize,
+    qualify_name,
+)
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Encapsulation, RegionPlan
 
@@ -307,9 +314,7 @@ def test_blocks_have_one_owner(plan: Plan, addressing: Addressing) -> Verdict:
 @requirement("NET-ADDR-012")
 def test_node_names_are_unique(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that node names are unique across clusters (NET-ADDR-012)."""
-    regions: defaultdict[str, list[str]] = defaultdict(list)
-    for node in inventory.nodes:
-        regions[node.name].append(node.region)
+    regions = grouped((node.name, node.region) for node in inventory.nodes)
     return conclude(
         expected="node names are unique across all clusters",
         examined=len(regions),

@@ -11,7 +11,6 @@ from meshproof.model.facts import (
     Federation,
     Inventory,
     ProbeOutcome,
-    RemoteCluster,
     RemoteClusterConfig,
 )
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap, remote_ref
@@ -19,6 +18,7 @@ from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import (
     format_list,
     group_by_location,
+    grouped,
     missing_region_gaps,
     pluralize,
 )
@@ -32,9 +32,7 @@ from meshproof.model.verdict import Finding, Verdict, conclude
 @requirement("MESH-CP-002")
 def test_all_clusters_are_connected(plan: Plan, federation: Federation) -> Verdict:
     """Verify that all connections from every cluster to every remote datastore are up (MESH-CP-002)."""
-    links: defaultdict[tuple[str, str], list[RemoteCluster]] = defaultdict(list)
-    for link in federation.remotes:
-        links[link.region, link.remote].append(link)
+    links = grouped(((link.region, link.remote), link) for link in federation.remotes)
     reported = {link.region for link in federation.remotes}
     incomplete = {gap.region for gap in federation.gaps if gap.concerns("remotes")}
     observed = reported | (_observed_regions(federation) - incomplete)

@@ -23,7 +23,7 @@ from meshproof.model.facts import (
     Underlay,
 )
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import CLUSTER_DOMAIN, Plan
 from meshproof.model.verdict import Finding, Verdict, conclude
@@ -463,9 +463,7 @@ def _names(what: str, owner: str, client: str) -> Subject:
 
 def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:
     """Merge deviations by client region and zone, because the names of a zone usually fail together."""
-    groups: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
-    for client, owner, expected, observed in deviations:
-        groups[client, owner].append((expected, observed))
+    groups = grouped(((client, owner), (expected, observed)) for client, owner, expected, observed in deviations)
     return [
         Finding(
             _names(what, owner, client),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, not_applicable, requirement
@@ -28,7 +27,7 @@ from meshproof.model.facts import (
     Placement,
     ZoneConfiguration,
 )
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts
 
 
@@ -129,9 +128,7 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
 
 def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
     """Group units by layout: groups with system ranges first, then by descending size."""
-    groups: defaultdict[ReplicaLayout, list[Placement]] = defaultdict(list)
-    for placement in placements:
-        groups[replica_layout(placement)].append(placement)
+    groups = grouped((replica_layout(placement), placement) for placement in placements)
     return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -len(group[1])))
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from http import HTTPStatus
 from itertools import combinations
 from math import ceil
-from typing import Protocol, TypeVar
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import (
@@ -25,7 +24,7 @@ from meshproof.model.facts import (
     Workloads,
 )
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Plan
@@ -88,7 +87,8 @@ def _readiness_finding(
     plan: Plan, workloads: Workloads, region: str, healthy: Mapping[tuple[str, str], bool]
 ) -> Finding | None:
     database, planned = database_of(plan), database_of(plan).replicas_in(region)
-    pods, stateful_sets = _by_region(workloads.pods)[region], _by_region(workloads.stateful_sets)[region]
+    pods = [pod for pod in workloads.pods if pod.region == region]
+    stateful_sets = [each for each in workloads.stateful_sets if each.region == region]
     if stateful_sets:
         subject = ObjectRef(region, f"StatefulSet {format_list(each.name for each in stateful_sets)}")
         ready, total = sum(each.ready for each in stateful_sets), sum(each.replicas for each in stateful_sets)
@@ -110,10 +110,7 @@ def _readiness_finding(
 @requirement("DB-FORM-015")
 def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that no two database pods share a node."""
-    pods_by_node: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-    for pod in workloads.pods:
-        if pod.node:
-            pods_by_node[pod.region, pod.node].append(pod.name)
+    pods_by_node = grouped(((pod.region, pod.node), pod.name) for pod in workloads.pods if pod.node)
     nodes = Counter(capacity.region for capacity in workloads.capacities)
     return conclude(
         expected="no two database pods share a node",
@@ -141,7 +138,8 @@ def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict
 def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that every region has allocatable capacity for its database pods."""
     database = database_of(plan)
-    pods, capacities = _by_region(workloads.pods), _by_region(workloads.capacities)
+    pods = grouped((pod.region, pod) for pod in workloads.pods)
+    capacities = grouped((each.region, each) for each in workloads.capacities)
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
@@ -208,7 +206,7 @@ def _count_fitting_pods(capacities: Iterable[NodeCapacity], cpu: int, memory: in
 @requirement("DB-FORM-020")
 def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that a PodDisruptionBudget limits evictions to one database pod per region."""
-    pods = _by_region(workloads.pods)
+    pods = grouped((pod.region, pod) for pod in workloads.pods)
     gaps = gap_findings(workloads.gaps, "budgets", "pods")
     unobserved = {gap.region for gap in workloads.gaps if gap.concerns("budgets", "pods")}
     violations: list[Finding] = []
@@ -227,7 +225,7 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
                 )
         # The Eviction API checks only the budget of the evicted pod, so separate budgets add up.
         separate = [
-            pdb for pdb in _by_region(workloads.budgets)[region.name] if pdb.covers and allowed_disruptions(pdb)
+            pdb for pdb in workloads.budgets if pdb.region == region.name and pdb.covers and allowed_disruptions(pdb)
         ]
         if any(set(one.covers).isdisjoint(other.covers) for one, other in combinations(separate, 2)):
             observed = f"budgets {format_list(pdb.name for pdb in separate)} allow a disruption each"
@@ -269,21 +267,6 @@ def _resolve_int_or_percent(text: str, total: int) -> int:
 def _format_limits(budget: DisruptionBudget) -> str:
     limits = (("maxUnavailable", budget.max_unavailable), ("minAvailable", budget.min_available))
     return " ".join(f"{name}: {value}" for name, value in limits if value) or "no limit"
-
-
-class _Regional(Protocol):
-    @property
-    def region(self) -> str: ...
-
-
-R = TypeVar("R", bound=_Regional)
-
-
-def _by_region(items: Iterable[R]) -> defaultdict[str, list[R]]:
-    grouped: defaultdict[str, list[R]] = defaultdict(list)
-    for item in items:
-        grouped[item.region].append(item)
-    return grouped
 
 
 def _format_resources(cpu: int | None, memory: int | None) -> str:

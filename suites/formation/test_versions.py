@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator
 
 from meshproof import Finding, ObjectRef, Plan, PodRef, Verdict, conclude, gap_findings, requirement
@@ -10,10 +10,9 @@ from meshproof.analysis.formation.members import current_nodes, describe_databas
 from meshproof.analysis.parsers.images import image_digest, image_tag
 from meshproof.model.facts import (
     Database,
-    DatabaseNode,
     Workloads,
 )
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, grouped
 
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""
@@ -22,10 +21,7 @@ OFFICIAL_IMAGE = "cockroachdb/cockroach"
 @requirement("DB-FORM-009")
 def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Workloads) -> Verdict:
     """Verify node versions and image tags."""
-    versions: defaultdict[str, list[DatabaseNode]] = defaultdict(list)
-    for node in current_nodes(plan, database):
-        if node.version:
-            versions[node.version].append(node)
+    versions = grouped((node.version, node) for node in current_nodes(plan, database) if node.version)
     majority = max(versions, key=lambda version: len(versions[version]), default="")
     violations = [
         Finding(
@@ -56,7 +52,7 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
     uses: Counter[str] = Counter(images.values())
     # An invalid tag is never the reference, even if it is the most common.
     reference = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
-    for image, users in _by_image(images).items():
+    for image, users in grouped((image, user) for user, image in images.items()).items():
         subject = format_list(users)
         if not _has_valid_tag(image):
             tag = image_tag(image)
@@ -66,13 +62,6 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
             yield Finding(subject, "a pinned image", image, "each pull may fetch a different version")
         elif image != reference:
             yield Finding(subject, f"image {reference}, as elsewhere", image)
-
-
-def _by_image(images: dict[str, str]) -> dict[str, list[str]]:
-    grouped: defaultdict[str, list[str]] = defaultdict(list)
-    for user, image in images.items():
-        grouped[image].append(user)
-    return grouped
 
 
 def _has_valid_tag(image: str) -> bool:

@@ -62,9 +62,7 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
     if plan.encrypted:
         return not_applicable("packets between clusters are encapsulated", ENCRYPTED)
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
-    devices: defaultdict[NodeKey, list[TunnelInterface]] = defaultdict(list)
-    for device in facts.tunnels:
-        devices[device.region, device.node].append(device)
+    devices = grouped(((device.region, device.node), device) for device in facts.tunnels)
     deviations: defaultdict[tuple[str, bool], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
     df_set: set[tuple[NodeKey, NodeKey]] = set()
     leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)

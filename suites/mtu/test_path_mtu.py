@@ -27,6 +27,7 @@ from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.formatting import (
     format_list,
     format_megabytes,
+    grouped,
     missing_pair_gaps,
     missing_region_gaps,
     pluralize,
@@ -271,10 +272,7 @@ def test_pod_mtu_is_consistent(plan: Plan, inventory: Inventory, mtu: Mtu) -> Ve
             by_node[path.source.region, path.source.node].add(path.effective_mtu)
     sizes = Counter(size for mtus in by_node.values() for size in mtus)
     majority = max(sizes, key=lambda size: (sizes[size], -size), default=None)
-    outliers: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
-    for node, mtus in sorted(by_node.items()):
-        for size in sorted(mtus - {majority}):
-            outliers[size].append(node)
+    outliers = grouped((size, node) for node, mtus in sorted(by_node.items()) for size in sorted(mtus - {majority}))
     return conclude(
         expected="pods have the same MTU in all clusters" + (f" ({majority})" if majority else ""),
         examined=len(by_node),
@@ -468,9 +466,7 @@ def _merge_deviations(
     deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[PathMtu]], paths: Iterable[PathMtu]
 ) -> list[Finding]:
     """Return one finding per distinct deviation. An end is named by its region, or by its nodes if others conform."""
-    probed: defaultdict[RegionPair, list[PathMtu]] = defaultdict(list)
-    for path in paths:
-        probed[_pair(path)].append(path)
+    probed = grouped((_pair(path), path) for path in paths)
 
     def describe(affected: Iterable[ProbeEndpoint], ends: Iterable[ProbeEndpoint]) -> str:
         nodes = sorted({(end.region, end.node) for end in affected})

@@ -12,7 +12,7 @@ from meshproof.model.facts import (
     Policies,
     RemoteEndpoints,
 )
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 
@@ -27,9 +27,7 @@ _CAUSES = {
 @requirement("NET-POL-016", needs=["policy"])
 def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
     """Verify that federation, network sets or identities cover all remote database pods (NET-POL-016)."""
-    remotes: defaultdict[tuple[str, str], list[RemoteEndpoints]] = defaultdict(list)
-    for view in policies.remotes:
-        remotes[view.region, view.remote].append(view)
+    remotes = grouped(((view.region, view.remote), view) for view in policies.remotes)
     gaps = gap_findings(policies.gaps, "remotes", "endpoints")
     unread = {gap.region for gap in policies.gaps if gap.concerns("remotes", "endpoints")}
     violations: list[Finding] = []

@@ -22,7 +22,7 @@ from meshproof import (
 from meshproof.analysis.reachability.matrix import DIRECT_PATH_TTL, MatrixView, check_source_preserved, truncate
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import Inventory, ProbeOutcome, ProbeProtocol, ProbeScope, ReachabilityMatrix, Underlay
-from meshproof.model.formatting import format_list, group_by_location, missing_pair_gaps, qualify_name
+from meshproof.model.formatting import format_list, group_by_location, grouped, missing_pair_gaps, qualify_name
 from meshproof.model.measurements import format_durations, format_values
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.verdict import Outcome
@@ -144,9 +144,7 @@ def test_tunnel_has_no_extra_hops(plan: Plan, reachability: ReachabilityMatrix) 
     deviations = {(source, (target, ttl)): None for source, target, ttl in replies if ttl != baseline}
     violations = []
     for sources, results in group_by_location(deviations):
-        by_ttl: defaultdict[int, list[int]] = defaultdict(list)
-        for target, ttl in results:
-            by_ttl[ttl].append(target)
+        by_ttl = grouped((ttl, target) for target, ttl in results)
         violations += [
             Finding(
                 PathRef(view.describe(sources), view.describe(targets)),

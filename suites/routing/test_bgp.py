@@ -31,7 +31,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
 from meshproof.model.facts.shared_rows import reporting_nodes
-from meshproof.model.formatting import format_list, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Plan
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
@@ -327,9 +327,7 @@ class _SessionIndex:
 
     def __init__(self, routing: Routing, configuration: MeshConfiguration) -> None:
         self._peerings = configuration.peerings
-        self._sessions: defaultdict[tuple[str, str], list[BgpSession]] = defaultdict(list)
-        for session in routing.sessions:
-            self._sessions[session.region, session.node].append(session)
+        self._sessions = grouped(((session.region, session.node), session) for session in routing.sessions)
         self._with_routes = reporting_nodes(routing.routes)
         self._gaps = routing.gaps
 
@@ -365,9 +363,7 @@ class _SessionIndex:
 
 def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:
     """Merge identical deviations with the same peer into one finding each, largest group first."""
-    groups: defaultdict[_SessionFault, list[Node]] = defaultdict(list)
-    for fault in faults:
-        groups[replace(fault, node=fault.peer)].append(fault.node)
+    groups = grouped((replace(fault, node=fault.peer), fault.node) for fault in faults)
     return [
         Finding(
             PathRef(

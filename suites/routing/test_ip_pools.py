@@ -22,7 +22,14 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import gap_findings, node_gap
 from meshproof.model.facts.forwarding import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import equivalent_nodes, node_tables
-from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
+from meshproof.model.formatting import (
+    NodeKey,
+    format_list,
+    group_by_location,
+    grouped,
+    missing_region_gaps,
+    qualify_name,
+)
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
@@ -45,9 +52,7 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
     """Verify that each remote CIDR has a disabled IPPool with matching encapsulation and no SNAT (NET-ROUTE-013)."""
     violations: list[Finding] = []
     examined = 0
-    pools: defaultdict[str, list[AddressPool]] = defaultdict(list)
-    for pool in addressing.pools:
-        pools[pool.region].append(pool)
+    pools = grouped((pool.region, pool) for pool in addressing.pools)
     for region in plan.regions:
         local = pools[region.name]
         if not local:

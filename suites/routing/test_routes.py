@@ -37,7 +37,14 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
 from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables, reporting_nodes
-from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
+from meshproof.model.formatting import (
+    NodeKey,
+    format_list,
+    group_by_location,
+    grouped,
+    missing_region_gaps,
+    qualify_name,
+)
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
@@ -215,9 +222,7 @@ def _judge_no_service_routes(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
 ) -> Verdict:
     """Reject routes inside a remote service CIDR, and less specific routes that cover it and use a tunnel."""
-    cidrs: defaultdict[IPv4Network, list[str]] = defaultdict(list)
-    for region in plan.regions:
-        cidrs[region.service_cidr].append(region.name)
+    cidrs = grouped((region.service_cidr, region.name) for region in plan.regions)
     planned = {region.name for region in plan.regions}
     observed: set[NodeKey] = set()
     nodes = [node for node in inventory.nodes if node.region in planned]
@@ -371,9 +376,7 @@ def test_best_paths_are_direct(plan: Plan, inventory: Inventory, addressing: Add
             deviations += product(holders, [(owner, route.as_path, route.prefix)])
     violations = []
     for nodes, details in group_by_location(deviations):
-        by_path: defaultdict[tuple[str, tuple[int, ...]], list[IPv4Network]] = defaultdict(list)
-        for owner, path, prefix in details:
-            by_path[owner, path].append(prefix)
+        by_path = grouped(((owner, path), prefix) for owner, path, prefix in details)
         violations += [
             Finding(
                 PathRef(describe_nodes(nodes, inventory), f"{format_list(sorted(prefixes))}, " + RegionRef(owner)),
@@ -630,9 +633,7 @@ class _Fib:
         """Merge identical deviations across nodes and blocks into one finding each."""
         findings = []
         for nodes, details in group_by_location(deviations):
-            groups: defaultdict[tuple[str, _Problem], list[RemoteBlock]] = defaultdict(list)
-            for block, problem in details:
-                groups[block.region, problem].append(block)
+            groups = grouped(((block.region, problem), block) for block, problem in details)
             for (_, problem), blocks in groups.items():
                 alike = equivalent_nodes(nodes, self._routes, self._rib)
                 layers = {locate(group[0], block) for group in alike for block in blocks}

@@ -42,7 +42,14 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
 from meshproof.model.fleet import VantageKind
-from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
+from meshproof.model.formatting import (
+    NodeKey,
+    format_list,
+    group_by_location,
+    grouped,
+    missing_region_gaps,
+    qualify_name,
+)
 from meshproof.model.measurements import format_counts, format_durations, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Plan
 from meshproof.model.sampling import NodePair, NodeSample, coverage_note, group_pairs, required_pairs
@@ -97,9 +104,7 @@ def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachabilit
 @requirement("NET-UNDR-007")
 def test_paths_between_regions_are_private(plan: Plan, underlay: Underlay) -> Verdict:
     """Verify that no traceroute between regions has a public hop (NET-UNDR-007)."""
-    by_pair: defaultdict[tuple[str, str], list[Traceroute]] = defaultdict(list)
-    for trace in underlay.traces:
-        by_pair[trace.source.region, trace.target.region].append(trace)
+    by_pair = grouped(((trace.source.region, trace.target.region), trace) for trace in underlay.traces)
     pairs = [(a.name, b.name) for a, b in plan.ordered_pairs()]
     public: dict[tuple[str, str], dict[IPv4Address, Traceroute]] = defaultdict(dict)
     for pair in pairs:

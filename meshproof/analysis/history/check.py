@@ -6,7 +6,6 @@ are exempt from recency checks.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import TypeAlias
@@ -15,6 +14,7 @@ from meshproof.analysis.history.anomaly import Anomaly
 from meshproof.analysis.history.ledger import check_ledger
 from meshproof.analysis.history.register import check_register
 from meshproof.model.facts.operation import Operation, OperationType
+from meshproof.model.formatting import grouped
 
 Checker: TypeAlias = Callable[[str, Sequence[Operation], Sequence[Operation]], list[Anomaly]]
 
@@ -49,7 +49,4 @@ def check_history(operations: Sequence[Operation], finals: Sequence[Operation]) 
 
 
 def _by_key(operations: Sequence[Operation]) -> dict[tuple[Checker, str], list[Operation]]:
-    groups: defaultdict[tuple[Checker, str], list[Operation]] = defaultdict(list)
-    for operation in operations:
-        groups[_CHECKERS[operation.op_type], operation.key].append(operation)
-    return groups
+    return grouped(((_CHECKERS[operation.op_type], operation.key), operation) for operation in operations)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from itertools import combinations
@@ -10,7 +9,7 @@ from typing import TypeVar
 
 from meshproof.analysis.reachability.localization import Cells, Place, localize
 from meshproof.model.facts import NodePair
-from meshproof.model.formatting import NodeKey, missing_pair_gaps
+from meshproof.model.formatting import NodeKey, grouped, missing_pair_gaps
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import PathRef, RegionRef
@@ -27,9 +26,7 @@ def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePai
 
     With more than one peer, the nodes of a region also form a ring, which separates a node from its region's uplink.
     """
-    regions: defaultdict[str, list[NodeKey]] = defaultdict(list)
-    for node in sorted(nodes):
-        regions[node[0]].append(node)
+    regions = grouped((node[0], node) for node in sorted(nodes))
     links = [
         (first[index % len(first)], second[(index + step) % len(second)])
         for first, second in combinations(regions.values(), 2)
@@ -50,9 +47,7 @@ def affordable_pairs(nodes: Iterable[NodeKey], limit: float) -> list[NodePair]:
 
 def group_by_regions(values: Iterable[tuple[NodePair, Value]]) -> dict[str, list[Value]]:
     """Group values by "SOURCE -> TARGET" region, in alphabetical order. Pairs within a region are left out."""
-    groups: defaultdict[tuple[str, str], list[Value]] = defaultdict(list)
-    for pair, value in values:
-        groups[pair.regions].append(value)
+    groups = grouped((pair.regions, value) for pair, value in values)
     return {PathRef(RegionRef(a), RegionRef(b)): groups[a, b] for a, b in sorted(groups) if a != b}
 
 

@@ -8,6 +8,7 @@ from datetime import timedelta
 from statistics import median
 
 from meshproof.model.facts import NodePair, RttSample, ThroughputSample
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
 
@@ -43,9 +44,7 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
 
 def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:
     """Return the limit in microseconds by (source, target) region, relative to the lower quartile of the medians."""
-    medians: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
-    for sample in samples:
-        medians[sample.pair.regions].append(median(sample.microseconds))
+    medians = grouped((sample.pair.regions, median(sample.microseconds)) for sample in samples)
     references = {regions: percentile(values, 25) for regions, values in medians.items()}
     spread = to_microseconds(budgets.rtt_spread)
     return {regions: rtt + max(spread, RTT_SPREAD_RATIO * rtt) for regions, rtt in references.items()}

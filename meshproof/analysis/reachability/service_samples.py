@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable
 
 from meshproof.analysis.reachability.localization import SIGNIFICANCE
 from meshproof.model.facts import SampleKind, ServiceSample
-from meshproof.model.formatting import qualify_name
+from meshproof.model.formatting import grouped, qualify_name
 from meshproof.model.plan import Plan
 from meshproof.model.statistics import binomial_tail, upper_bound
 from meshproof.model.subjects import ObjectRef
@@ -22,9 +21,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
     The positive control is a response to the same kind of request in the same region, from any node or replica.
     """
     limit = 2 * plan.budgets.loss  # a request and its response
-    groups: defaultdict[tuple[str, SampleKind, str], list[ServiceSample]] = defaultdict(list)
-    for sample in samples:
-        groups[sample.source[0], sample.kind, sample.zone].append(sample)
+    groups = grouped(((sample.source[0], sample.kind, sample.zone), sample) for sample in samples)
     violations: list[Finding] = []
     warnings: list[str] = []
     broken_servers: set[str] = set()

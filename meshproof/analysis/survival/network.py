@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum
 
 from meshproof.model.facts.outage import Milestone, Outage
-from meshproof.model.formatting import pluralize
+from meshproof.model.formatting import grouped, pluralize
 
 
 class NetworkSignal(str, Enum):
@@ -101,9 +101,7 @@ def find_interruptions(outage: Outage) -> tuple[Interruption, ...]:
     injected = outage.at(Milestone.INJECTING)
     if injected is None:
         return ()
-    series: defaultdict[tuple[NetworkSignal, str, str], list[NetworkSample]] = defaultdict(list)
-    for sample in network_samples(outage):
-        series[sample.fact, sample.region, sample.remote].append(sample)
+    series = grouped(((sample.fact, sample.region, sample.remote), sample) for sample in network_samples(outage))
     interruptions = []
     for (fact, region, remote), samples in series.items():
         before = [sample for sample in samples if sample.at < injected]
