@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from meshproof.model.facts import Federation, Node, RemoteCluster
-from meshproof.model.facts.findings import node_gap
-from meshproof.model.formatting import NodeKey
+from meshproof.model.facts import Federation, RemoteCluster
 from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding
 
 NEEDS_CONTROLLER = "needs the federated services controller: no cluster populates the backends of the test Service"
 
@@ -63,8 +60,3 @@ def describe_health_age(federation: Federation) -> str:
     """State how old the successful cilium-health probes are."""
     age = federation.health_age
     return "probes of unknown age" if age is None else f"probes up to {age:.0f} s old"
-
-
-def agent_gaps(nodes: list[Node], observed: set[NodeKey], what: str, federation: Federation) -> list[Finding]:
-    """Return a gap for each node whose agent is not in `observed`."""
-    return [node_gap(node, what, federation.gaps) for node in nodes if (node.region, node.name) not in observed]

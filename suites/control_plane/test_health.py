@@ -9,7 +9,7 @@ from ipaddress import IPv4Address
 from itertools import product
 
 from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.cni_state import agent_gaps, cilium_kubectl, describe_health_age
+from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
@@ -23,7 +23,7 @@ from meshproof.model.facts import (
     Pod,
     Routing,
 )
-from meshproof.model.facts.findings import describe_nodes, node_gap
+from meshproof.model.facts.findings import describe_node_path, describe_nodes, missing_node_gaps, node_gap
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
 from meshproof.model.formatting import (
     NodeKey,
@@ -151,11 +151,7 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *(
-                node_gap(node, "its datapath settings", components.gaps)
-                for node in planned_nodes(plan, inventory)
-                if (node.region, node.name) not in observed
-            ),
+            *missing_node_gaps(planned_nodes(plan, inventory), observed, "its datapath settings", components.gaps),
             *unknown,
         ],
         warnings=remarks,
@@ -212,11 +208,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
         violations=violations,
         gaps=[
             *gap_findings(inventory.gaps),
-            *(
-                node_gap(node, "its network interfaces", components.gaps)
-                for node in nodes
-                if (node.region, node.name) not in observed
-            ),
+            *missing_node_gaps(nodes, observed, "its network interfaces", components.gaps),
         ],
     )
 
@@ -410,10 +402,10 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *agent_gaps(nodes, set(results), "the agent's view of node health", federation),
+            *missing_node_gaps(nodes, results, "the agent's view of node health", federation.gaps),
             *(
                 Finding(
-                    PathRef(describe_nodes(agents, inventory), describe_nodes(targets, inventory)),
+                    describe_node_path(agents, targets, inventory),
                     "a current probe result",
                     reason,
                 )

@@ -27,7 +27,7 @@ from meshproof.model.facts import (
     Underlay,
 )
 from meshproof.model.facts.encapsulation import EncryptionCapture
-from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import describe_node_path, describe_nodes, gap_findings, missing_node_gaps
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, grouped, missing_pair_gaps, qualify_name
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Cni, Encapsulation, Plan
@@ -113,9 +113,7 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
         ),
         violations=[
             Finding(
-                PathRef(
-                    describe_nodes({a for a, _ in pairs}, inventory), describe_nodes({b for _, b in pairs}, inventory)
-                ),
+                describe_node_path({a for a, _ in pairs}, {b for _, b in pairs}, inventory),
                 f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
                 deviation,
                 "a route on the sending node bypasses the tunnel" if plain else None,
@@ -306,10 +304,6 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
             *gap_findings([*inventory.gaps, *encapsulation.gaps]),
             *findings((each for each in hidden if not each.answered), "the probe got no reply"),
             *findings((each for each in hidden if not each.ciphertext), f"no {protocol} packet was captured"),
-            *(
-                node_gap(node, "a packet capture", encapsulation.gaps)
-                for node in planned_nodes(plan, inventory)
-                if (node.region, node.name) not in senders
-            ),
+            *missing_node_gaps(planned_nodes(plan, inventory), senders, "a packet capture", encapsulation.gaps),
         ],
     )

@@ -111,8 +111,7 @@ def _describe_mismatch(plan: Plan, world: World, local: list[Policy], region: st
         return f"no enforced policy selects them; not enforced: {format_list(ignored, limit=3)}"
     if not local:
         return "the cluster has no enforced policy"
-    misplaced = sorted(set(_misplaced_policies(plan, world, local, region)))
-    return format_list(misplaced) if misplaced else ""
+    return format_list(sorted(set(_misplaced_policies(plan, world, local, region))))
 
 
 def _misplaced_policies(plan: Plan, world: World, local: list[Policy], region: str) -> Iterator[str]:

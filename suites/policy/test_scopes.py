@@ -29,9 +29,10 @@ from meshproof.model.suggestions import did_you_mean
 LOCAL_BY_DEFAULT = "policy-default-local-cluster"
 _KINDS = ("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy")
 _SECTIONS = {
-    section: side
-    for direction, side in (("ingress", "fromEndpoints"), ("egress", "toEndpoints"))
-    for section, side in ((direction, side), (f"{direction}Deny", side))
+    "ingress": "fromEndpoints",
+    "ingressDeny": "fromEndpoints",
+    "egress": "toEndpoints",
+    "egressDeny": "toEndpoints",
 }
 
 

@@ -1,4 +1,4 @@
-"""Verify Calico's route reflectors, BGPPeers and BGP sessions (NET-ROUTE, MESH-CP)."""
+"""Verify Calico's route reflectors, BGPPeers and BGP sessions (NET-ROUTE)."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from meshproof.model.facts import (
     MeshConfiguration,
     ReachabilityMatrix,
 )
-from meshproof.model.facts.findings import gap_findings, node_gap
+from meshproof.model.facts.findings import gap_findings, missing_node_gaps
 from meshproof.model.facts.forwarding import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import equivalent_nodes, node_tables
 from meshproof.model.formatting import (
@@ -268,10 +268,8 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
             *missing_region_gaps(plan, observed_regions, "its accepted tunnel sources"),
-            *(
-                node_gap(node, f"the IP set {format_list(names)}", forwarding.gaps)
-                for node in planned_nodes(plan, inventory)
-                if (node.region, node.name) not in observed_nodes
+            *missing_node_gaps(
+                planned_nodes(plan, inventory), observed_nodes, f"the IP set {format_list(names)}", forwarding.gaps
             ),
         ],
     )

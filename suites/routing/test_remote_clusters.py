@@ -1,4 +1,4 @@
-"""Verify each cluster's configuration for, and connections to, remote datastores (NET-ROUTE, MESH-CP)."""
+"""Verify clustermesh-apiserver, and the Cilium agents' connections to their own and remote clusters (NET-ROUTE)."""
 
 from __future__ import annotations
 

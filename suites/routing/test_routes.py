@@ -34,7 +34,7 @@ from meshproof.model.facts import (
     RibRoute,
     Routing,
 )
-from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import describe_nodes, gap_findings, missing_node_gaps, node_gap
 from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables, reporting_nodes
 from meshproof.model.formatting import (
@@ -271,7 +271,7 @@ def _judge_no_service_routes(
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
-            *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in observed),
+            *missing_node_gaps(nodes, observed, "routes", forwarding.gaps),
         ],
     )
 
@@ -342,7 +342,7 @@ def test_only_planned_prefixes_are_exchanged(
             for nodes, details in group_by_location(deviations)
             for prefix, origin, reason in sorted(details)
         ],
-        gaps=_rib_gaps(inventory, routing),
+        gaps=missing_node_gaps(inventory.nodes, reporting_nodes(routing.routes), "the RIB", routing.gaps),
         reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
     )
 
@@ -393,7 +393,10 @@ def test_best_paths_are_direct(plan: Plan, inventory: Inventory, addressing: Add
         what="best paths to remote prefixes",
         measured=format_values((f"[{' '.join(map(str, path))}]" for path in as_paths), "AS paths"),
         violations=violations,
-        gaps=[*gap_findings([*inventory.gaps, *addressing.gaps]), *_rib_gaps(inventory, routing)],
+        gaps=[
+            *gap_findings([*inventory.gaps, *addressing.gaps]),
+            *missing_node_gaps(inventory.nodes, reporting_nodes(routing.routes), "the RIB", routing.gaps),
+        ],
     )
 
 
@@ -596,11 +599,7 @@ class _Fib:
         return [
             *gap_findings([*self.inventory.gaps, *self.addressing.gaps]),
             *missing_region_gaps(self.plan, (block.region for block in self.addressing.blocks), "its blocks"),
-            *(
-                node_gap(node, "routes", self.forwarding.gaps)
-                for node in self.inventory.nodes
-                if (node.region, node.name) not in self.tables
-            ),
+            *missing_node_gaps(self.inventory.nodes, self.tables, "routes", self.forwarding.gaps),
         ]
 
     def missing_route_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
@@ -812,13 +811,6 @@ def _redistribution_cause(nodes: Sequence[NodeKey]) -> str:
     return f"BIRD redistributes a kernel route that was added on {format_list(map(qualify_name, nodes))}"
 
 
-def _rib_gaps(inventory: Inventory, routing: Routing) -> list[Finding]:
-    observed = reporting_nodes(routing.routes)
-    return [
-        node_gap(node, "the RIB", routing.gaps) for node in inventory.nodes if (node.region, node.name) not in observed
-    ]
-
-
 def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, *, services: bool = False) -> Verdict:
     """Verify that every node routes the remote pod or service CIDRs to a gateway (NET-ROUTE-008, NET-ROUTE-011)."""
     kind = "service" if services else "pod"
@@ -845,7 +837,7 @@ def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
         gaps=[
             *gap_findings(inventory.gaps),
             *missing_region_gaps(plan, (node.region for node in nodes), "nodes"),
-            *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in tables),
+            *missing_node_gaps(nodes, tables, "routes", forwarding.gaps),
         ],
     )
 

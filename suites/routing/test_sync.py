@@ -1,4 +1,4 @@
-"""Verify the node lists, security identities and health probes of Cilium agents (NET-ROUTE, MESH-CP)."""
+"""Verify the node lists and security identities of Cilium agents (NET-ROUTE)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from ipaddress import IPv4Network
 from itertools import product
 
 from meshproof import Finding, NodeRef, Plan, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.cni_state import agent_gaps
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
@@ -18,7 +17,7 @@ from meshproof.model.facts import (
     KnownNode,
     Node,
 )
-from meshproof.model.facts.findings import describe_nodes, remote_ref
+from meshproof.model.facts.findings import describe_nodes, missing_node_gaps, remote_ref
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
 from meshproof.model.formatting import NodeKey, format_list, group_by_location
 from meshproof.model.layer import Layer
@@ -88,7 +87,7 @@ def test_remote_nodes_are_synchronized(
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
-            *agent_gaps(nodes, set(lists), "the agent's node list", federation),
+            *missing_node_gaps(nodes, lists, "the agent's node list", federation.gaps),
         ],
         remedy="compare `cilium-dbg node list` on that node with the CiliumNode objects of the other cluster",
     )
@@ -129,7 +128,7 @@ def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, fede
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *agent_gaps(nodes, set(lists), "the agent's node list", federation),
+            *missing_node_gaps(nodes, lists, "the agent's node list", federation.gaps),
         ],
     )
 
@@ -183,7 +182,7 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *agent_gaps(nodes, set(known), "the agent's identity list", federation),
+            *missing_node_gaps(nodes, known, "the agent's identity list", federation.gaps),
             *_unconfirmed_shortfalls(plan, federation),
         ],
     )

@@ -1,4 +1,4 @@
-"""Verify tunnel encapsulation from packet captures and crafted packets (NET-MTU, NET-UNDR-010, NET-UNDR-014).
+"""Verify with crafted packets where the underlay carries tunnel packets (NET-UNDR-010, NET-UNDR-014).
 
 The absence of a packet needs a positive control. A capture must contain the marked probes. An external packet counts as
 dropped only if the node is reachable from the internet and equivalent packets from other nodes arrived.
@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 
 from meshproof import Finding, PathRef, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
+from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
 from meshproof.model.facts import (
@@ -20,7 +21,7 @@ from meshproof.model.facts import (
     PacketOrigin,
     Underlay,
 )
-from meshproof.model.facts.findings import describe_nodes
+from meshproof.model.facts.findings import describe_node_path, describe_nodes
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
 from meshproof.model.measurements import format_values
 from meshproof.model.plan import Encapsulation
@@ -91,7 +92,7 @@ def test_underlay_carries_tunnel_packets(
     probed = set(_node_pairs(sent))
     findings = [
         Finding(
-            PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)),
+            describe_node_path(sources, targets, inventory),
             f"{ENCAPSULATION_NAMES[plan.encapsulation]} packets to pass",
             "tunnel packets lost in transit",
             "a security group or firewall blocks the tunnel protocol",
@@ -99,7 +100,7 @@ def test_underlay_carries_tunnel_packets(
         for sources, targets in group_pairs(encapsulation.node_sample, _node_pairs(lost), probed, itemgetter(0))
     ]
     seen = {node for pair in probed for node in pair}
-    planned = _planned_node_keys(plan, inventory)
+    planned = [(node.region, node.name) for node in planned_nodes(plan, inventory)]
     present = [node for node in planned if node in seen]
     unprobed = (
         pair for pair in required_pairs(encapsulation.node_sample, present, present, probed) if pair not in probed
@@ -129,7 +130,7 @@ def test_underlay_carries_tunnel_packets(
             ),
             *(
                 Finding(
-                    PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)),
+                    describe_node_path(sources, targets, inventory),
                     "tunnel probes",
                     "not probed",
                 )
@@ -147,8 +148,3 @@ def test_underlay_carries_tunnel_packets(
 def _node_pairs(packets: Iterable[CraftedTunnelPacket]) -> Iterator[tuple[NodeKey, NodeKey]]:
     for packet in packets:
         yield (packet.from_region, packet.from_host), (packet.region, packet.node)
-
-
-def _planned_node_keys(plan: Plan, inventory: Inventory) -> list[NodeKey]:
-    regions = {region.name for region in plan.regions}
-    return [(node.region, node.name) for node in inventory.nodes if node.region in regions]

@@ -40,7 +40,14 @@ from meshproof.model.facts import (
     Underlay,
     UnderlayPortProbe,
 )
-from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
+from meshproof.model.facts.findings import (
+    OUTCOME_TEXT,
+    describe_node_path,
+    describe_nodes,
+    gap_findings,
+    missing_node_gaps,
+    node_gap,
+)
 from meshproof.model.fleet import VantageKind
 from meshproof.model.formatting import (
     NodeKey,
@@ -87,7 +94,7 @@ def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachabilit
         measured=format_durations(reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP).rtt, "RTT"),
         violations=[
             Finding(
-                PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)),
+                describe_node_path(sources, targets, inventory),
                 "an ICMP echo reply",
                 OUTCOME_TEXT[outcome],
                 "a route, peering or security group blocks traffic between the VPCs, or the node is down",
@@ -287,7 +294,7 @@ def _pair_gaps(
             missing[pair] = result[1] or "inconclusive probe"
     for sources, targets in group_by_location(missing):
         reason = next(missing[source, target] for source in sorted(sources) for target in targets)
-        yield Finding(PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory)), expected, reason)
+        yield Finding(describe_node_path(sources, targets, inventory), expected, reason)
 
 
 @requirement("NET-UNDR-012", may_need=["node-shell"])
@@ -499,7 +506,7 @@ def test_clock_offsets_are_within_budget(plan: Plan, inventory: Inventory, under
                 )
                 for key, clock in uncertain.items()
             ),
-            *(node_gap(node, "its clock", underlay.gaps) for node in nodes if (node.region, node.name) not in by_node),
+            *missing_node_gaps(nodes, by_node, "its clock", underlay.gaps),
         ],
     )
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Container, Iterable
 
 from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome, RemoteClusterConfig
 from meshproof.model.formatting import NodeKey, describe_members
 from meshproof.model.plan import Plan, mesh_name
-from meshproof.model.subjects import NodeRef, ObjectRef, RegionRef, Subject
+from meshproof.model.subjects import NodeRef, ObjectRef, PathRef, RegionRef, Subject
 from meshproof.model.verdict import Finding
 
 OUTCOME_TEXT = {
@@ -21,6 +21,11 @@ OUTCOME_TEXT = {
 def describe_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> Subject:
     """Summarize nodes as "all 4 nodes of us-east-1", or list their names."""
     return describe_members(nodes, ((node.region, node.name) for node in inventory.nodes), "nodes")
+
+
+def describe_node_path(sources: Collection[NodeKey], targets: Collection[NodeKey], inventory: Inventory) -> PathRef:
+    """Refer to the paths from one set of nodes to another."""
+    return PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory))
 
 
 def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
@@ -49,6 +54,13 @@ def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
     own = [gap for gap in regional if gap.node == node.name]
     gap = next(iter(own or regional), Gap(node.region, what, "nothing was observed"))
     return Finding(NodeRef(node.region, node.name), f"{what} to be observed", gap.error, reason=gap.reason)
+
+
+def missing_node_gaps(
+    nodes: Iterable[Node], observed: Container[NodeKey], what: str, gaps: Collection[Gap]
+) -> list[Finding]:
+    """Return the `node_gap` of each node that is not in `observed`."""
+    return [node_gap(node, what, gaps) for node in nodes if (node.region, node.name) not in observed]
 
 
 def describe_endpoint(endpoint: ProbeEndpoint) -> Subject:
