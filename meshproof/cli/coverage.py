@@ -88,6 +88,8 @@ def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool) -> Verdict | No
 
 def _skipped_by_plan(check: Check, fleet: Fleet) -> Verdict | None:
     known = {"plan": fleet.plan, "encapsulation": _Placeholder(skip_reason=crafting_skip_reason(fleet))}
+    if fleet.plan.database:
+        known["database"] = _Placeholder(engine=fleet.plan.database.engine)
     with suppress(Exception):  # a placeholder was used, or passed to a function that rejects its type
         verdict: Verdict = check.function(
             *(known.get(name, _Placeholder()) for name in inspect.signature(check.function).parameters)
