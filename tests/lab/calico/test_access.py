@@ -194,6 +194,7 @@ def test_kubeconfig_is_private_and_expires(install, capsys):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)  # a whole run
 @pytest.mark.parametrize("tier", ["read-only", "probes", "node-access"])
 def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
     file = str(install(tier, scope={"exclude": ["database.access"]}))
@@ -210,6 +211,7 @@ def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
 
 @pytest.mark.slow
 @pytest.mark.changes_lab
+@pytest.mark.timeout(900)  # an installation, a whole run and an outage
 def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
     """They run in a copy of the repository, with a new virtual environment and the administrator's kubeconfig."""
     script = re.search(r"^```sh\n(pip install \.\n.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)[1]
