@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from meshproof.certificates import PrivateKey, certificate_pem, key_pem, named, new_key
 from meshproof.model.plan import DatabasePlan
 from meshproof.provision.files import write_secret
 
@@ -34,22 +33,15 @@ class CertificateAuthority:
 
     def __init__(self, name: str, folder: Path) -> None:
         self._folder = folder
-        self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        usage = _key_usage(signs_certificates=True)
-        certificate = (
-            self._builder(self._name, self._key.public_key())
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .add_extension(usage, critical=True)
-            .sign(self._key, hashes.SHA256())
-        )
+        self._key, self._name = new_key(), named(name)
         self.certificate_file = folder / "ca.pem"
-        write_secret(self.certificate_file, certificate.public_bytes(serialization.Encoding.PEM))
+        extensions = x509.BasicConstraints(ca=True, path_length=0), _key_usage(signs_certificates=True)
+        write_secret(self.certificate_file, self._sign(self._name, self._key, *extensions))
 
     def write_key(self) -> Path:
         """Write the CA's private key with mode 0600 and return its path."""
         path = self._folder / "ca-key.pem"
-        write_secret(path, _private_pem(self._key))
+        write_secret(path, key_pem(self._key))
         return path
 
     def issue(
@@ -63,38 +55,37 @@ class CertificateAuthority:
         folder: Path | None = None,
     ) -> KeyPair:
         """Issue a certificate with CN `name` and the given SANs into `folder`, by default the CA's directory."""
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = new_key()
         subject = [x509.NameAttribute(NameOID.COMMON_NAME, name)]
         if organization:
             subject.append(x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization))
-        builder = (
-            self._builder(x509.Name(subject), key.public_key())
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_key_usage(signs_certificates=False), critical=True)
-            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        )
-        sans = [*map(x509.DNSName, names), *map(x509.IPAddress, addresses)]
-        if sans:
-            builder = builder.add_extension(x509.SubjectAlternativeName(sans), critical=False)
+        extensions: list[x509.ExtensionType] = [
+            x509.BasicConstraints(ca=False, path_length=None),
+            _key_usage(signs_certificates=False),
+            x509.ExtendedKeyUsage(usages),
+        ]
+        if sans := [*map(x509.DNSName, names), *map(x509.IPAddress, addresses)]:
+            extensions.append(x509.SubjectAlternativeName(sans))
         directory = folder or self._folder
         pair = KeyPair(directory / f"{name}.pem", directory / f"{name}-key.pem")
-        certificate = builder.sign(self._key, hashes.SHA256())
-        write_secret(pair.certificate, certificate.public_bytes(serialization.Encoding.PEM))
-        write_secret(pair.key, _private_pem(key))
+        write_secret(pair.certificate, self._sign(x509.Name(subject), key, *extensions))
+        write_secret(pair.key, key_pem(key))
         return pair
 
-    def _builder(self, subject: x509.Name, public_key: ec.EllipticCurvePublicKey) -> x509.CertificateBuilder:
-        start = datetime.now(UTC) - CLOCK_SKEW
-        return (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(self._name)
-            .public_key(public_key)
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(start)
-            .not_valid_after(start + LIFETIME)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
+    def _sign(self, subject: x509.Name, key: PrivateKey, *extensions: x509.ExtensionType) -> bytes:
+        identifiers = (
+            x509.SubjectKeyIdentifier.from_public_key(key.public_key()),
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()),
+        )
+        return certificate_pem(
+            subject,
+            key,
+            self._name,
+            self._key,
+            *identifiers,
+            *extensions,
+            age=CLOCK_SKEW,
+            remaining=LIFETIME - CLOCK_SKEW,
         )
 
 
@@ -114,12 +105,6 @@ def node_certificate_sans(plan: DatabasePlan, region: str) -> tuple[str, ...]:
 def pod_wildcards(service: str, namespace: str, domain: str) -> tuple[str, ...]:
     """Return the wildcard SANs for the pods of a headless Service."""
     return tuple(f"*.{service}{rest}" for rest in ("", f".{namespace}", f".{namespace}.svc.{domain}"))
-
-
-def _private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
 
 
 def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
 import yaml
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.hazmat.primitives import serialization
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.certificates import PrivateKey, certificate_pem, key_pem, named, new_key
 from meshproof.lab.faults.control import wait_for
 from meshproof.lab.faults.model import Confirm, Control, Fault, FaultError, NftFilter, Step
 from meshproof.lab.faults.steps.database_client import (
@@ -33,7 +33,6 @@ from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import DatabasePlan
 
-PEM = serialization.Encoding.PEM
 RELOAD = "SELECT pg_reload_conf()"
 _DATA_DIRECTORY = "/cockroach/cockroach-data/pgdata"
 HBA_FILE = "pg_hba.conf"
@@ -171,34 +170,15 @@ def issue_certificate(
     directory = control.pki / "database"
     ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
     ca_key = serialization.load_pem_private_key((directory / "ca-key.pem").read_bytes(), password=None)
-    if not isinstance(ca_key, ec.EllipticCurvePrivateKey):
+    if not isinstance(ca_key, PrivateKey):
         raise FaultError(f"{directory}/ca-key.pem is not an EC private key")
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = new_key()
     sans = [*(x509.DNSName(name) for name in names), x509.IPAddress(IPv4Address("127.0.0.1"))]
-    certificate = (
-        _builder(common_name, ca.subject, key, days)
-        .add_extension(x509.SubjectAlternativeName(sans), critical=False)
-        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .sign(ca_key, hashes.SHA256())
+    extensions = x509.SubjectAlternativeName(sans), x509.ExtendedKeyUsage(usages)
+    certificate = certificate_pem(
+        named(common_name), key, ca.subject, ca_key, *extensions, age=timedelta(days=400), remaining=timedelta(days)
     )
-    return IssuedCertificate(certificate.public_bytes(PEM), _key_pem(key))
-
-
-def _builder(name: str, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int) -> x509.CertificateBuilder:
-    now = datetime.now(UTC)
-    return (
-        x509.CertificateBuilder()
-        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)]))
-        .issuer_name(issuer)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(days=400))
-        .not_valid_after(now + timedelta(days=days))
-    )
-
-
-def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return IssuedCertificate(certificate, key_pem(key))
 
 
 # --- replication --------------------------------------------------------------------------------------------------

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
 from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from meshproof.certificates import certificate_pem, key_pem, named, new_key
 from meshproof.model.facts import Certificate
 from meshproof.probes.observers.tls.handshakes import ClientCredential, is_signed_by
 
@@ -58,30 +57,11 @@ def key_fingerprint(pem: str) -> str:
 
 def forged_credential(real_ca: x509.Certificate, common_name: str) -> ClientCredential:
     """Issue a one-hour server and client certificate from a CA with the same subject but a different key."""
-    leaf_key, ca_key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
-    now = datetime.now(UTC)
-
-    def builder(subject: x509.Name, key: ec.EllipticCurvePrivateKey, *, ca: bool) -> x509.CertificateBuilder:
-        return (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(real_ca.subject)
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(now - timedelta(hours=1))
-            .not_valid_after(now + timedelta(hours=1))
-            .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
-        )
-
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+    leaf_key, ca_key, ca_name = new_key(), new_key(), real_ca.subject
     usages = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
-    certificate = builder(name, leaf_key, ca=False).add_extension(usages, critical=False).sign(ca_key, hashes.SHA256())
-    issuer = builder(real_ca.subject, ca_key, ca=True).sign(ca_key, hashes.SHA256())
-    pem = serialization.Encoding.PEM
-    return ClientCredential(
-        (certificate.public_bytes(pem) + issuer.public_bytes(pem)).decode("ascii"),
-        leaf_key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode("ascii"),
-    )
+    leaf = certificate_pem(named(common_name), leaf_key, ca_name, ca_key, x509.BasicConstraints(False, None), usages)
+    issuer = certificate_pem(ca_name, ca_key, ca_name, ca_key, x509.BasicConstraints(True, None))
+    return ClientCredential((leaf + issuer).decode("ascii"), key_pem(leaf_key).decode("ascii"))
 
 
 def _describe(certificate: x509.Certificate, known: Sequence[x509.Certificate]) -> Certificate:

@@ -5,16 +5,15 @@ from __future__ import annotations
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from ipaddress import IPv4Address, ip_address
 from typing import Any
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
+from cryptography.hazmat.primitives import hashes
 
+from meshproof.certificates import certificate_pem, key_pem, named, new_key
 from meshproof.model.facts import DatastoreCertificate
 from meshproof.probes.runtime.agent_client import Operation
 
@@ -38,26 +37,9 @@ class ClientCredential:
 
 def self_signed_credential(common_name: str) -> ClientCredential:
     """Create a self-signed certificate, valid for one hour, that no server should trust."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
-    now = datetime.now(UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(hours=1))
-        .not_valid_after(now + timedelta(hours=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(common_name)]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    return ClientCredential(
-        certificate.public_bytes(serialization.Encoding.PEM).decode("ascii"),
-        key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        ).decode("ascii"),
-    )
+    key, name = new_key(), named(common_name)
+    certificate = certificate_pem(name, key, name, key, x509.SubjectAlternativeName([x509.DNSName(common_name)]))
+    return ClientCredential(certificate.decode("ascii"), key_pem(key).decode("ascii"))
 
 
 @dataclass(frozen=True)
