@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import list_nodes
 from meshproof.model.facts import (
     Addressing,
@@ -26,7 +25,7 @@ from meshproof.model.facts.shared_rows import (
 )
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.inventory import TERMINAL_PHASES, read_pod
-from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.observers.routing.kernel import observe_kernels
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -42,13 +41,7 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
         region = mesh.fleet.plan.region(cluster.region)
         return read_addressing(region, list_nodes(cluster, region.exclude_nodes), cluster.items("/api/v1/pods"))
 
-    return merge_facts(
-        Addressing,
-        (
-            Addressing((), (), (Gap.of(region, "pod CIDRs", result),)) if isinstance(result, ProbeError) else result
-            for region, result in mesh.each_region(read)
-        ),
-    )
+    return merge_regions(mesh, Addressing, read, "pod CIDRs")
 
 
 def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Iterable[KubeObject]) -> Addressing:

@@ -12,6 +12,9 @@ from pathlib import Path
 from pkgutil import walk_packages
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_type_hints
 
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
 from meshproof.probes.runtime.mesh import Mesh
@@ -149,3 +152,31 @@ def merge_facts(family: type[Facts], parts: Iterable[Facts]) -> Facts:
     """Concatenate instances of a fact family field by field. All fields must be tuples."""
     facts = list(parts)
     return family(**{f.name: tuple(item for part in facts for item in getattr(part, f.name)) for f in fields(family)})
+
+
+def merge_regions(mesh: Mesh, family: type[Facts], read: Callable[[Cluster], Facts], what: str) -> Facts:
+    """Read every cluster and merge the results. Each failure becomes a gap for `what`."""
+    parts = (
+        _only_gap(family, Gap.of(region, what, result)) if isinstance(result, ProbeError) else result
+        for region, result in mesh.each_region(read)
+    )
+    return merge_facts(family, parts)
+
+
+def merge_parts(
+    mesh: Mesh, family: type[Facts], readers: Mapping[str, Callable[[Cluster], Facts]], owner: str
+) -> Facts:
+    """Run each part's reader in every cluster and merge the results. A failure is a gap for "PART of OWNER" only."""
+    tasks = [(region, part) for region in mesh.regions for part in readers]
+    results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
+    parts = (
+        _only_gap(family, Gap.of(region, f"{part.replace('_', ' ')} of {owner}", result, (part,)))
+        if isinstance(result, ProbeError)
+        else result
+        for (region, part), result in results
+    )
+    return merge_facts(family, parts)
+
+
+def _only_gap(family: type[Facts], gap: Gap) -> Facts:
+    return family(**{f.name: (gap,) if f.name == "gaps" else () for f in fields(family)})

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
-from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.calico_api import calico_group, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -19,15 +19,7 @@ MODES = {"Always": "always", "CrossSubnet": "cross-subnet", "Never": "never"}
 
 def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     """Read the IPPools, IPAMBlocks and BlockAffinities of every region."""
-    return merge_facts(
-        Addressing,
-        (
-            Addressing((), (), (Gap.of(region, "pools and blocks", result),))
-            if isinstance(result, ProbeError)
-            else result
-            for region, result in mesh.each_region(_observe)
-        ),
-    )
+    return merge_regions(mesh, Addressing, _observe, "pools and blocks")
 
 
 def _observe(cluster: Cluster) -> Addressing:

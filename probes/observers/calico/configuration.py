@@ -6,7 +6,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import BgpPeering, Gap, MeshConfiguration, MeshIdentity, NodeOverride
+from meshproof.model.facts import BgpPeering, MeshConfiguration, MeshIdentity, NodeOverride
+from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -19,15 +20,7 @@ TUNNEL_SOURCES_VARIABLE = "FELIX_EXTERNALNODESCIDRLIST"
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the BGP settings, node overrides and BGPPeers of every region."""
-    identities: list[MeshIdentity] = []
-    overrides: list[NodeOverride] = []
-    peerings: list[BgpPeering] = []
-    gaps: list[Gap] = []
-    for result in mesh.observe_regions(read_configuration, gaps, "mesh configuration").values():
-        identities += result.identities
-        overrides += result.node_overrides
-        peerings += result.peerings
-    return MeshConfiguration(tuple(identities), tuple(overrides), tuple(peerings), tuple(gaps))
+    return merge_regions(mesh, MeshConfiguration, read_configuration, "mesh configuration")
 
 
 def read_configuration(cluster: Cluster) -> MeshConfiguration:

@@ -11,7 +11,7 @@ from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
-from meshproof.probes.observers.observer import merge_facts
+from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -26,15 +26,11 @@ PER_ADDRESS_MODES = ("eni", "azure", "alibabacloud", "crd")
 
 def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     """Read cilium-config, the CiliumNodes and the CiliumEndpoints of every region."""
-    return merge_facts(
-        Addressing,
-        (
-            Addressing((), (), (Gap.of(region, "pools and blocks", result),))
-            if isinstance(result, ProbeError)
-            else _require_block_size(mesh.fleet.plan.region(region), result)
-            for region, result in mesh.each_region(read_addressing)
-        ),
-    )
+
+    def read(cluster: Cluster) -> Addressing:
+        return _require_block_size(mesh.fleet.plan.region(cluster.region), read_addressing(cluster))
+
+    return merge_regions(mesh, Addressing, read, "pools and blocks")
 
 
 def _require_block_size(region: RegionPlan, facts: Addressing) -> Addressing:

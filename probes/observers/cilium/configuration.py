@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from meshproof.analysis.parsers.cilium import AgentStatus, parse_status
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import Gap, MeshConfiguration, MeshIdentity
+from meshproof.model.facts import MeshConfiguration, MeshIdentity
 from meshproof.model.fleet import Capability
 from meshproof.probes.observers.cilium.api import config_map, list_agents, query_agent
+from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -18,21 +21,15 @@ MAX_AGENTS_QUERIED = 3
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the configured cluster name and id, and those of a running agent if they differ."""
-    identities: list[MeshIdentity] = []
-    gaps: list[Gap] = []
     may_exec = Capability.CNI_AGENTS in mesh.fleet.effective_capabilities
-    for result in mesh.observe_regions(
-        lambda cluster: _identities(cluster, may_exec=may_exec), gaps, "cluster name and id"
-    ).values():
-        identities += result
-    return MeshConfiguration(tuple(identities), gaps=tuple(gaps))
+    return merge_regions(mesh, MeshConfiguration, partial(_observe, may_exec=may_exec), "cluster name and id")
 
 
-def _identities(cluster: Cluster, *, may_exec: bool) -> list[MeshIdentity]:
+def _observe(cluster: Cluster, *, may_exec: bool) -> MeshConfiguration:
     configured = read_identity(cluster.region, config_map(cluster, CILIUM_CONFIG))
     status = _first_status(cluster) if may_exec else None
     running = configured if status is None else running_identity(configured, status)
-    return [configured] if running == configured else [configured, running]
+    return MeshConfiguration((configured,) if running == configured else (configured, running))
 
 
 def _first_status(cluster: Cluster) -> AgentStatus | None:

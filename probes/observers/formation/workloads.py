@@ -17,11 +17,9 @@ from meshproof.kube.database import (
     list_database_pods,
     service_selects,
 )
-from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import (
     DatabasePod,
     DisruptionBudget,
-    Gap,
     StatefulSet,
     Workloads,
 )
@@ -29,7 +27,7 @@ from meshproof.model.fleet import Capability
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.quantity import pod_requests
 from meshproof.probes.observers.formation.capacity import CPU, MEMORY, read_node_capacities
-from meshproof.probes.observers.observer import merge_facts, observer
+from meshproof.probes.observers.observer import merge_parts, observer
 from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
@@ -58,16 +56,7 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
         "capacities": lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
         "budgets": lambda cluster: read_budgets(cluster, database),
     }
-    tasks = [(region, part) for region in mesh.regions for part in readers]
-    results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
-    gaps = [
-        Gap.of(region, f"{part} of the database".replace("_", " "), result, (part,))
-        for (region, part), result in results
-        if isinstance(result, ProbeError)
-    ]
-    return merge_facts(
-        Workloads, [*(result for _, result in results if isinstance(result, Workloads)), Workloads(gaps=tuple(gaps))]
-    )
+    return merge_parts(mesh, Workloads, readers, "the database")
 
 
 def read_stateful_sets(cluster: Cluster, database: DatabasePlan) -> Workloads:

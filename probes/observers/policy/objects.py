@@ -22,11 +22,10 @@ from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFI
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
-from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import (
-    Gap,
     LabelledAccount,
     LabelledNamespace,
     Policies,
@@ -37,7 +36,7 @@ from meshproof.model.facts import (
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Cni, DatabasePlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
-from meshproof.probes.observers.observer import Phase, merge_facts, observer
+from meshproof.probes.observers.observer import Phase, merge_facts, merge_parts, observer
 from meshproof.probes.observers.policy.admission import dry_run_policies
 from meshproof.probes.observers.policy.kinds import BUILT_IN_KINDS, CALICO_KINDS, CILIUM_KINDS, policy_rules
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
@@ -80,19 +79,7 @@ def read_policies(mesh: Mesh) -> Policies:
         readers["remotes"] = lambda cluster: Policies(
             (), (), remotes=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
         )
-    tasks = [(region, part) for region in mesh.regions for part in readers]
-    results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
-    return merge_facts(
-        Policies,
-        [
-            *(result for _, result in results if isinstance(result, Policies)),
-            *(
-                Policies((), (), gaps=(Gap.of(region, f"{part} of network policy", result, (part,)),))
-                for (region, part), result in results
-                if isinstance(result, ProbeError)
-            ),
-        ],
-    )
+    return merge_parts(mesh, Policies, readers, "network policy")
 
 
 def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
