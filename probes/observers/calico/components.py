@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.control_plane.workloads import read_workload
@@ -44,13 +44,9 @@ def _observe(cluster: Cluster) -> tuple[list[Component], list[AddressPool]]:
     components = [read_tigera_status(cluster.region, item) for item in _tigera_statuses(cluster)]
     namespace = calico_namespace(cluster) or "calico-system"
     for plural, name in CALICO_WORKLOADS:
-        try:
+        with suppress_status(HTTPStatus.NOT_FOUND):  # Typha is optional, for example; MESH-CP-001 compares the clusters
             item = cluster.get(f"/apis/apps/v1/namespaces/{namespace}/{plural}/{name}")
-        except ApiError as error:
-            if error.status != 404:
-                raise
-            continue  # Typha is optional, for example; MESH-CP-001 compares the clusters
-        components.append(read_workload(cluster.region, plural, item))
+            components.append(read_workload(cluster.region, plural, item))
     items = calico_objects(cluster, calico_group(cluster), "ippools")
     return components, [pool for item in items if (pool := read_pool(cluster.region, item))]
 

@@ -117,11 +117,7 @@ def felix_environment(pods: list[KubeObject]) -> dict[str, str]:
 
 
 def _default_spec(items: list[KubeObject]) -> KubeObject:
-    for item in items:
-        if item["metadata"]["name"] == "default":
-            spec: KubeObject = item.get("spec") or {}
-            return spec
-    return {}
+    return next((item.get("spec") or {} for item in items if item["metadata"]["name"] == "default"), {})
 
 
 def _parse_cidrs(texts: list[str]) -> tuple[IPv4Network, ...]:

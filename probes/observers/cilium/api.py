@@ -116,6 +116,7 @@ class Table:
         return replace(output, text="", parts=tuple(chain(*buckets)))
 
 
+STATUS = {"status": '"$cilium" status -o json'}
 NODE_LIST = Table('"$cilium" node list -o json')
 
 

@@ -12,7 +12,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.probes.observers.cilium.addressing import encapsulation_of
-from meshproof.probes.observers.cilium.api import AgentPod, all_agents, config_map, query_agents
+from meshproof.probes.observers.cilium.api import STATUS, AgentPod, all_agents, config_map, query_agents
 from meshproof.probes.observers.control_plane.workloads import observe_workload
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
 from meshproof.probes.runtime.cilium_api import cilium_namespace
@@ -20,7 +20,6 @@ from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
-STATUS = {"status": '"$cilium" status -o json'}
 WORKLOADS = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
 HEALTHY_STATES = ("Ok", "Disabled")
 FOREIGN_DEVICE = re.compile(

@@ -9,13 +9,12 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import MeshConfiguration, MeshIdentity
 from meshproof.model.fleet import Capability
-from meshproof.probes.observers.cilium.api import config_map, list_agents, query_agent
+from meshproof.probes.observers.cilium.api import STATUS, config_map, list_agents, query_agent
 from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
-STATUS = {"status": '"$cilium" status -o json'}
 MAX_AGENTS_QUERIED = 3
 
 

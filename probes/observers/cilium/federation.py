@@ -33,6 +33,7 @@ from meshproof.model.facts.shared_rows import (
 from meshproof.model.plan import Plan, mesh_name
 from meshproof.probes.observers.cilium.api import (
     NODE_LIST,
+    STATUS,
     AgentPod,
     CliOutput,
     Table,
@@ -65,7 +66,7 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 T = TypeVar("T")
 
 COMMANDS: dict[str, str | Table] = {
-    "status": '"$cilium" status -o json',
+    **STATUS,
     "nodes": NODE_LIST,
     "identities": Table('"$cilium" identity list -o json'),
     "settings": READ_SETTINGS,
@@ -232,8 +233,7 @@ def unsynced_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:
 
     An agent without remote clusters yields a placeholder, so that it does not appear synchronized.
     """
-    commands = {"status": COMMANDS["status"]}
-    status = query_agent(cluster, find_agent(cluster, observer.node), commands)["status"].read(parse_status)
+    status = query_agent(cluster, find_agent(cluster, observer.node), STATUS)["status"].read(parse_status)
     unsynced = {remote.name for remote in status.remotes if not (remote.ready and remote.synced is not False)}
     return unsynced if status.remotes else {"all remote clusters"}
 

@@ -38,7 +38,7 @@ def observe_services(
 
     A Service without the annotation is included if another region has a global one of the same name and namespace.
     """
-    region_nodes = _by_region(nodes)
+    known_nodes = list(nodes)
     services: list[GlobalService] = []
     gaps: list[Gap] = []
     listed = dict(mesh.each_region(lambda cluster: cluster.items("/api/v1/services")))
@@ -59,7 +59,7 @@ def observe_services(
         entries = query_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
         config = config_map(cluster, CILIUM_CONFIG)
         has_ttl = re.search("[1-9]", config.get(CACHE_TTL, "0s"))
-        owners = region_nodes[cluster.region]
+        owners = [node for node in known_nodes if node.region == cluster.region]
         if ipam_mode(config) not in POD_CIDR_MODES:  # the node list does not show where pods get their addresses
             owners = [KnownNode("", "", mesh_name(each), "", None, each.pod_cidrs) for each in mesh.fleet.plan.regions]
         result = global_services(cluster.region, declared, entries, owners)
@@ -101,13 +101,6 @@ def global_services(
 
 def _key(service: KubeObject) -> tuple[str, str]:
     return service["metadata"]["namespace"], service["metadata"]["name"]
-
-
-def _by_region(nodes: Iterable[KnownNode]) -> Mapping[str, list[KnownNode]]:
-    by_region: defaultdict[str, list[KnownNode]] = defaultdict(list)
-    for known in nodes:
-        by_region[known.region].append(known)
-    return by_region
 
 
 def _global_manifests(service: KubeObject) -> list[KubeObject]:

@@ -6,19 +6,17 @@ from http import HTTPStatus
 
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError
+from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import Component
 
 
 def observe_workload(cluster: Cluster, namespace: str, plural: str, name: str) -> Component:
     """Read a DaemonSet or Deployment; a missing one is unhealthy with zero replicas. Raises ApiError."""
-    try:
-        workload = cluster.get(f"/apis/apps/v1/namespaces/{namespace}/{plural}/{name}")
-    except ApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        return Component(cluster.region, name, False, 0, 0, message=f"{plural[:-1]} {namespace}/{name} not found")
-    return read_workload(cluster.region, plural, workload)
+    with suppress_status(HTTPStatus.NOT_FOUND):
+        return read_workload(
+            cluster.region, plural, cluster.get(f"/apis/apps/v1/namespaces/{namespace}/{plural}/{name}")
+        )
+    return Component(cluster.region, name, False, 0, 0, message=f"{plural[:-1]} {namespace}/{name} not found")
 
 
 def read_workload(region: str, plural: str, workload: KubeObject) -> Component:

@@ -5,11 +5,11 @@ Each kind is listed separately, so that a missing RBAC permission affects only t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.cockroach import expand_variables, join_variables
+from meshproof.analysis.policy.selectors.label_selector import matches, parse_label_selector
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     command_of,
@@ -161,25 +161,12 @@ def read_budget(region: str, obj: KubeObject, pods: Iterable[KubeObject]) -> Dis
     """Convert a PodDisruptionBudget to a fact. An empty selector matches all pods, a missing one none (policy/v1)."""
     spec = obj["spec"]
     selector = spec.get("selector")
-    covers = [pod["metadata"]["name"] for pod in pods if selector is not None and selects(selector, pod)]
+    covers = [
+        pod["metadata"]["name"]
+        for pod in pods
+        if selector is not None and matches(parse_label_selector(selector), pod["metadata"].get("labels") or {})
+    ]
     limits = [str(spec[name]) if name in spec else "" for name in ("maxUnavailable", "minAvailable")]
     return DisruptionBudget(
         region, obj["metadata"]["namespace"], obj["metadata"]["name"], limits[0], limits[1], tuple(sorted(covers))
     )
-
-
-def selects(selector: Mapping[str, Any], obj: KubeObject) -> bool:
-    """Return whether a LabelSelector matches the object."""
-    labels: Mapping[str, str] = obj["metadata"].get("labels") or {}
-    exact = (selector.get("matchLabels") or {}).items() <= labels.items()
-    return exact and all(_matches(term, labels) for term in selector.get("matchExpressions") or ())
-
-
-def _matches(term: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    key, values = term["key"], term.get("values") or ()
-    return {
-        "In": labels.get(key) in values,
-        "NotIn": labels.get(key) not in values,
-        "Exists": key in labels,
-        "DoesNotExist": key not in labels,
-    }[term["operator"]]

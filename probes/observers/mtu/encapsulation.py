@@ -203,13 +203,11 @@ class _EncapsulationObserver:
         def in_pod(cluster: Cluster, pod: ProbePod) -> tuple[dict[str, Any], ...] | ProbeError:
             return run_probe(cluster, pod, operations[pod]).operations
 
-        responses: AgentResponses = {}
         with ThreadPoolExecutor(max_workers=max(1, len(vantages)), thread_name_prefix="encapsulation") as pool:
-            futures = [(vantage, pool.submit(at_vantage, vantage)) for vantage in vantages]
-            for pod, response in self.mesh.each(pods, lambda pod: pod.region, in_pod):
-                responses[pod] = response
-            for vantage, future in futures:
-                responses[vantage] = future.result()
+            at_vantages = pool.map(at_vantage, vantages)
+            responses: AgentResponses = {}
+            responses.update(self.mesh.each(pods, lambda pod: pod.region, in_pod))
+            responses.update(zip(vantages, at_vantages, strict=True))
         return responses
 
     def _add_gap(self, location: AgentHost, subject: str, error: object, *parts: str) -> None:
@@ -647,11 +645,9 @@ def _address(pod: ProbePod) -> IPv4Address:
     return pod.address
 
 
+_dissect_cached = cache(dissect)
+
+
 def _dissect_normalized(data: bytes) -> CapturedPacket:
     """Zero the TTL and checksum, which change per hop, so that all captures of a packet share a cache entry."""
     return _dissect_cached(data[:8] + b"\0" + data[9:10] + b"\0\0" + data[12:])
-
-
-@cache
-def _dissect_cached(data: bytes) -> CapturedPacket:
-    return dissect(data)

@@ -18,7 +18,7 @@ from meshproof.model.sampling import (
 )
 from meshproof.probes.observers.mtu.database_pods import observe_database_pods
 from meshproof.probes.observers.observer import observer
-from meshproof.probes.runtime.agent_client import AgentRun, run_agent
+from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
@@ -90,8 +90,7 @@ def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]
         "timeout": TIMEOUT_S,
         "tries": TRIES,
     }
-    run = run_agent(cluster, source.namespace, source.name, [operation], within=SEARCH_TIMEOUT, control=source.control)
-    results: list[dict[str, Any]] = _operation_result(source, run)["targets"]
+    results: list[dict[str, Any]] = run_operation(cluster, source, operation, within=SEARCH_TIMEOUT)["targets"]
     return results
 
 
@@ -106,20 +105,9 @@ def _transfer(mesh: Mesh, cluster: Cluster, spec: TransferSpec) -> dict[str, Any
         "rounds": 1,
         "stall_timeout": plan.budgets.stall.total_seconds() * STALL_MARGIN,
     }
-    source = spec.source
     timeout = timedelta(seconds=seconds + 5)
-    run = run_agent(cluster, source.namespace, source.name, [operation], within=timeout, control=source.control)
-    result: dict[str, Any] = _operation_result(source, run)["rounds"][0]
+    result: dict[str, Any] = run_operation(cluster, spec.source, operation, within=timeout)["rounds"][0]
     return result
-
-
-def _operation_result(source: ProbePod, run: AgentRun) -> dict[str, Any]:
-    """Return the result of a run's only operation. Raise ProbeError if it or its control failed."""
-    response = run.operations[0]
-    error = run.control_failure or response.get("error")
-    if error:
-        raise ProbeError(f"{source.identity}: {error}")
-    return response
 
 
 def read_path(source: ProbePod, target: ProbePod, result: dict[str, Any]) -> PathMtu:

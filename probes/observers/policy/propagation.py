@@ -17,6 +17,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
+from meshproof.probes.observers.observer import merge_facts
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
@@ -55,7 +56,7 @@ class PropagationResults:
 
 def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_set: PolicyPodSet) -> PropagationResults:
     """Relabel one pod and recreate another in every region that uses database test pods. A failure becomes a gap."""
-    results = [PropagationResults()]
+    results: list[PropagationResults] = []
     planned = [
         *(("relabelled test pod", test_pod, _probe_relabelled) for test_pod in pod_set.to_relabel),
         *(("recreated test pod", test_pod, _probe_recreated) for test_pod in pod_set.to_recreate),
@@ -71,11 +72,7 @@ def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_s
         index = len(matrix.endpoints) + sum(len(each.endpoints) for each in results)
         reindexed = (replace(trial, target=index) for trial in trials)
         results.append(PropagationResults((endpoint,), tuple(reindexed)))
-    return PropagationResults(
-        tuple(endpoint for each in results for endpoint in each.endpoints),
-        tuple(trial for each in results for trial in each.trials),
-        tuple(gap for each in results for gap in each.gaps),
-    )
+    return merge_facts(PropagationResults, results)
 
 
 def _probe_relabelled(

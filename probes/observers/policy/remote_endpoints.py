@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
-from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
+from http import HTTPStatus
+from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
@@ -41,12 +42,9 @@ def read_federation(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]:
 
 def read_network_sets(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]:
     """Yield the GlobalNetworkSets with the database label, split by remote pod CIDR. Raises ApiError."""
-    try:
+    sets: list[KubeObject] = []
+    with suppress_status(HTTPStatus.NOT_FOUND):
         sets = calico_objects(cluster, calico_group(cluster), "globalnetworksets")
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        sets = []
     for item in sets:
         if plan.policy is None or not _has_database_label(item, plan.policy):
             continue
@@ -67,7 +65,7 @@ def _parse_cidrs(texts: Iterable[str]) -> Iterator[IPv4Network]:
     for text in texts:
         try:
             yield IPv4Network(text, strict=False)
-        except (AddressValueError, NetmaskValueError, ValueError):
+        except ValueError:
             continue  # IPv6 or malformed; policy lint reports the latter
 
 
