@@ -10,8 +10,7 @@ from meshproof.kube.database import (
     list_database_pods,
 )
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
-from meshproof.probes.database.dialer import Dialer
-from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.database.interface import DatabaseAdapter, Dialer
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet

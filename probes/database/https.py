@@ -16,7 +16,7 @@ from itertools import product
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import HealthResponse
-from meshproof.probes.database.dialer import Dialer
+from meshproof.probes.database.interface import Dialer
 
 MAX_BODY_BYTES = 64 << 20
 

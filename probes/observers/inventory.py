@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from datetime import datetime
 from ipaddress import IPv4Address
 
@@ -9,9 +10,9 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_leaving, is_new
+from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import RegionPlan
-from meshproof.probes.observers.load_balancers import balancer_addresses
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.mesh import Mesh
@@ -137,3 +138,22 @@ def read_service(region: str, service: KubeObject) -> Service:
 
 def _metadata_pairs(manifest: KubeObject, field: str) -> tuple[tuple[str, str], ...]:
     return tuple(sorted((manifest["metadata"].get(field) or {}).items()))
+
+
+def balancer_addresses(service: KubeObject) -> tuple[list[IPv4Address], list[str]]:
+    """Return a Service's load balancer addresses, and "HOSTNAME: ERROR" for each failed lookup.
+
+    AWS reports hostnames only. They are resolved on the runner, since even internal ones are in public DNS.
+    """
+    addresses: list[IPv4Address] = []
+    unresolved: list[str] = []
+    for balancer in (service.get("status", {}).get("loadBalancer") or {}).get("ingress") or []:
+        if address := parse_ipv4(balancer.get("ip")):
+            addresses.append(address)
+        elif name := balancer.get("hostname"):
+            try:
+                records = socket.getaddrinfo(name, None, socket.AF_INET, socket.SOCK_STREAM)
+                addresses += (IPv4Address(sockaddr[0]) for *_, sockaddr in records)
+            except OSError as error:
+                unresolved.append(f"{name}: {error.strerror}")
+    return addresses, unresolved

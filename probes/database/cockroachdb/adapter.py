@@ -38,10 +38,8 @@ from meshproof.probes.database.cockroachdb.rebalancing import (
     await_stable_placement,
     is_rebalancing,
 )
-from meshproof.probes.database.cockroachdb.release import locality_tier, parse_release
-from meshproof.probes.database.cockroachdb.statements import QueryFunction
-from meshproof.probes.database.dialer import Dialer
-from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
+from meshproof.probes.database.cockroachdb.statements import QueryFunction, locality_tier, parse_release
+from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError, Dialer, EngineTimings, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 from meshproof.probes.database.workload import TABLES

@@ -14,8 +14,8 @@ from meshproof.analysis.formation.members import PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Gap, HealthResponse, ReplicationCount
 from meshproof.model.plan import DatabasePlan
-from meshproof.probes.database.dialer import Dialer
 from meshproof.probes.database.https import HttpsResponse, https_get, probe_health
+from meshproof.probes.database.interface import Dialer
 
 _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? (?P<value>\S+)")
 

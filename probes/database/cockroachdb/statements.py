@@ -25,7 +25,6 @@ from meshproof.model.facts import (
     SurvivalGoal,
     ZoneConfiguration,
 )
-from meshproof.probes.database.cockroachdb.release import locality_tier
 from meshproof.probes.database.interface import DatabaseError
 
 Rows: TypeAlias = Sequence[Mapping[str, Any]]
@@ -69,6 +68,7 @@ UNSUPPORTED = "0A000"
 _UNKNOWN_FORM = ("42601", "42703", "42P01", UNSUPPORTED)
 """Syntax error, undefined column, undefined table."""
 
+_VERSION = re.compile(r"\bv\d+\.\d+\.\d+\S*")
 _LIVENESS_KEY = re.compile(r"/System/NodeLiveness(?!Max)")
 _USER_TABLE_KEY = re.compile(r"(/Tenant/\d+)?/Table/([5-9]\d|\d{3,})")
 """IDs below 50 are reserved for system tables."""
@@ -302,3 +302,17 @@ def _parse_max_offsets(args: Iterable[str]) -> Iterable[float]:
 def _json(value: Any) -> Any:
     """Decode JSONB, which psycopg has already parsed unless the column was cast to text."""
     return json.loads(value) if isinstance(value, str) else value or {}
+
+
+def parse_release(version: str) -> str:
+    """Return the tag ("v25.2.3") in the result of `SELECT version()`. Raises DatabaseError for another product."""
+    match = _VERSION.search(version)
+    if match is None or "cockroachdb" not in version.lower():
+        raise DatabaseError(f"not a CockroachDB version: {version}")
+    return match[0]
+
+
+def locality_tier(locality: str | None, name: str) -> str:
+    """Return the value of a tier in a locality such as "region=us-east-1,zone=a", or ""."""
+    tiers = dict(part.partition("=")[::2] for part in (locality or "").split(","))
+    return tiers.get(name, "")

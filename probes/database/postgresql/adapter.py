@@ -22,7 +22,7 @@ from meshproof.probes.database.workload import TABLES
 
 if TYPE_CHECKING:
     from meshproof.model.fleet import Fleet
-    from meshproof.probes.database.dialer import Dialer
+    from meshproof.probes.database.interface import Dialer
 
 ELECTION_S, SETTLE_S = 15.0, 60.0
 """Seconds allowed for the election after twice the leader TTL, and then for all standbys to resume streaming."""

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from meshproof.model.fleet import Fleet
     from meshproof.model.plan import Canary
-    from meshproof.probes.database.dialer import Dialer
+    from meshproof.probes.database.interface import Dialer
 
 REQUEST_TIMEOUT = timedelta(seconds=3)
 

@@ -54,8 +54,7 @@ from meshproof.probes.observers.dns.discovery import (
     server_container,
 )
 from meshproof.probes.observers.dns.service import DNS_PORT
-from meshproof.probes.observers.inventory import read_node
-from meshproof.probes.observers.load_balancers import balancer_addresses
+from meshproof.probes.observers.inventory import balancer_addresses, read_node
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.observers.underlay.nodes import public_nodes
