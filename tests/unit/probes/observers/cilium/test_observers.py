@@ -551,7 +551,7 @@ def probe_cluster(make_cluster):
     address = IPv4Address("127.2.1.1")
     name = f"probe-{secrets.token_hex(4)}"
     pod = ProbePod(EAST, "e1", "meshproof", name, on_host=False, address=address)
-    pod = deploy._start_listeners(cluster, pod=pod, ttl=timedelta(seconds=30)).pod
+    pod = deploy._start_listeners(cluster, pod=pod, ttl=timedelta(seconds=30))
     metadata = {
         "name": name,
         "namespace": "meshproof",
