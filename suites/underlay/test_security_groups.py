@@ -81,9 +81,10 @@ def test_security_groups_allow_required_ports(
         reason = "needs a NodePort: the Service has only load balancers"
         return not_tested(f"security groups allow {traffic}", reason, opt_in=True)
     verdict = _judge_ingress(plan, node_networks, required, traffic, gaps)
+    warnings = [*verdict.warnings, *port_plan.warnings]
     if any(each.via_load_balancer for each in port_plan.connections):
-        return replace(verdict, warnings=(*verdict.warnings, "the nodes' security groups do not cover load balancers"))
-    return verdict
+        warnings.append("the nodes' security groups do not cover load balancers")
+    return replace(verdict, warnings=tuple(warnings))
 
 
 @requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True)

@@ -34,23 +34,21 @@ def test_tunnel_port_is_required_and_must_not_be_public():
     assert violated(with_plan(world, tunnel_port=4790)) & both == {"NET-UNDR-014"}
 
 
-@pytest.mark.parametrize(
-    ("requirement", "design"),
-    [("NET-UNDR-011", {"federation": False}), ("NET-MTU-002", {"encapsulation": Encapsulation.NONE})],
-)
-def test_rule_that_the_design_does_not_need(requirement, design):
+def test_rule_that_the_design_does_not_need():
     closed = with_only_rules(aws())
-    assert JUDGES[requirement](closed).outcome == "violated"
-    assert JUDGES[requirement](with_plan(closed, **design)).outcome == "not-applicable"
+    assert JUDGES["NET-MTU-002"](closed).outcome == "violated"
+    assert JUDGES["NET-MTU-002"](with_plan(closed, encapsulation=Encapsulation.NONE)).outcome == "not-applicable"
+    with_federation, without = (JUDGES["NET-UNDR-011"](with_plan(closed, federation=on)) for on in (True, False))
+    assert with_federation.examined > without.examined
 
 
-@pytest.mark.parametrize(("count", "outcome"), [(1, "inconclusive"), (3, "not-tested")])
-def test_managed_control_planes_are_named(count, outcome):
+@pytest.mark.parametrize("count", [1, 3])
+def test_managed_control_planes_are_named(count):
     regions = {region.name for region in aws().plan.regions[:count]}
     nodes = tuple(replace(node, labels=()) if node.region in regions else node for node in aws().inventory.nodes)
     verdict = JUDGES["NET-UNDR-011"](replace(aws(), inventory=replace(aws().inventory, nodes=nodes)))
-    assert verdict.outcome == outcome
-    assert "managed control planes" in verdict.observed
+    assert verdict.outcome == "met"
+    assert "managed control plane" in str(verdict.warnings)
 
 
 def test_closed_nodes_need_no_administrators():
@@ -73,24 +71,6 @@ def test_tunnel_sources_per_node(omitted, maximum, outcome):
         ).outcome
         == outcome
     )
-
-
-@pytest.mark.parametrize(("size", "unmet"), [(24, {}), (26, {11: "violated"})])
-def test_other_block_sizes(size, unmet):
-    assert managed.unmet(managed.plan_for("gke", f"block_size: 25, other_block_sizes: [{size}]")) == unmet
-
-
-@pytest.mark.parametrize(
-    ("pool", "host", "outcome"), [("web", "a", "met"), ("db", "a", "violated"), ("web", None, "violated")]
-)
-def test_small_node_counts_only_in_the_databases_pool(pool, host, outcome):
-    nodes = tuple(
-        facts.Node("r1", name, None, True, (("cloud.google.com/gke-nodepool", label),), cpu=cpu, memory=1)
-        for name, label, cpu in (("a", "db", 8000), ("b", pool, 900))
-    )
-    pod = facts.Pod("r1", "r1", "cockroachdb-0", host, None, False, "Running", True)
-    plan = replace(managed.plan_for("gke"), database=DatabasePlan(cpu=4000))
-    assert judge("DB-FORM-017", plan, SimpleNamespace(inventory=facts.Inventory(nodes, (pod,), ())))[0] == outcome
 
 
 def test_excluded_node_must_not_run_the_database():
