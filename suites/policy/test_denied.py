@@ -91,7 +91,7 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
     )
 
 
-@requirement("NET-POL-011", needs=["policy"])
+@requirement("NET-POL-011", needs=["policy"], may_need=["node-probes"])
 def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)

@@ -244,8 +244,10 @@ def _matrix_pods(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[
         count = 1 if any(pod.may_enter and pod.region == region for pod in probe_set.pods) else 2
         first, *rest = (define_test_pod(fleet, region, node, DATABASE) for node in nodes[:count])
         no_role = define_test_pod(fleet, region, nodes[0], "", kind=PeerKind.NO_ROLE)
-        no_role = replace(no_role, exposed_ports=(undeclared_port(policy),), net_raw=may_spoof(fleet))
-        planned += [replace(first, exposed_ports=_exposed_ports(policy)), *rest, no_role]
+        if Capability.NODE_PROBES in fleet.effective_capabilities:  # NodePorts are probed at the hostNetwork pods
+            first = replace(first, exposed_ports=_exposed_ports(policy))
+            no_role = replace(no_role, exposed_ports=(undeclared_port(policy),))
+        planned += [first, *rest, replace(no_role, net_raw=may_spoof(fleet))]
         planned += [define_test_pod(fleet, region, nodes[1], role) for role in others]
     return planned
 
