@@ -53,8 +53,9 @@ class CalicoMesh:
             tasks.create_task(self._controller.run())
             for watch in self._watches.values():
                 await watch.synced()
-            for component in (*self._engines.values(), *self._typhas, *self._services, *self._operators):
-                tasks.create_task(component.run())
+            for components in (self._engines.values(), self._typhas, self._services, self._operators):
+                for component in components:
+                    tasks.create_task(component.run())
 
 
 create = CalicoMesh

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 from http import HTTPStatus
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 from typing import TYPE_CHECKING, TypeVar
 
 from meshproof.kube.errors import ApiError
@@ -55,10 +55,13 @@ class ControlPlaneOutage:
         return deployment_scaled_to_zero(fleet, region, namespace, name, TIGERA_OPERATOR if managed else None)
 
 
-def in_ipcache(address: IPv4Address) -> Condition:
-    """Return a condition: the ipcache on the observer's node contains `address`."""
+def in_ipcache(pod: ProbePod) -> Condition:
+    """Return a condition: the ipcache on the observer's node contains the pod's address."""
     from meshproof.analysis.parsers.cilium import parse_ipcache
     from meshproof.probes.observers.cilium.api import ipcache_lookup_command
+
+    address = pod.address
+    assert address is not None, "a ready probe pod has an address"
 
     def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
         entries = _query_agent(cluster, observer, ipcache_lookup_command([address]), parse_ipcache)

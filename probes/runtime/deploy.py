@@ -383,7 +383,9 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
     }
 
 
-def _start_region(cluster: Cluster, probe_set: ProbeSet, within: timedelta) -> list[tuple[ProbePod, ProbePod | str]]:
+def _start_region(
+    cluster: Cluster, probe_set: ProbeSet, within: timedelta
+) -> list[tuple[ProbePod, ProbePod | ProbeError]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
     start = partial(_start_listeners, ttl=ttl)

@@ -97,7 +97,7 @@ def test_ipcache_converges_after_recovery(
         plan,
         churn,
         control_plane,
-        lambda pod: in_ipcache(pod.address),
+        in_ipcache,
         "is in the ipcache of remote agents",
         initially_false=True,
     )

@@ -232,15 +232,15 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
             violations.append(Finding(ClusterRef(region.name), "at most 1 disruption allowed", observed))
     for budget in workloads.budgets:
         allowed = allowed_disruptions(budget)
-        subject = ObjectRef(budget.region, f"budget {budget.name}")
+        place = ObjectRef(budget.region, f"budget {budget.name}")
         if budget.covers and allowed > 1:
             violations.append(
                 Finding(
-                    subject, "at most 1 disruption allowed", f"allows {allowed} disruptions ({_format_limits(budget)})"
+                    place, "at most 1 disruption allowed", f"allows {allowed} disruptions ({_format_limits(budget)})"
                 )
             )
         elif budget.covers and allowed < 1:
-            warnings.append(f"{subject} allows no disruption ({_format_limits(budget)}): nodes cannot be drained")
+            warnings.append(f"{place} allows no disruption ({_format_limits(budget)}): nodes cannot be drained")
     return conclude(
         expected="a PodDisruptionBudget allows at most one database pod per region to be evicted at a time",
         examined=len(workloads.pods),

@@ -47,7 +47,9 @@ def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Wo
 
 
 def _image_findings(workloads: Workloads) -> Iterator[Finding]:
-    images = {ObjectRef(sts.region, f"StatefulSet {sts.name}"): sts.image for sts in workloads.stateful_sets}
+    images: dict[str, str] = {
+        ObjectRef(sts.region, f"StatefulSet {sts.name}"): sts.image for sts in workloads.stateful_sets
+    }
     images |= {PodRef(pod.region, pod.name): pod.image for pod in workloads.pods}
     uses: Counter[str] = Counter(images.values())
     # An invalid tag is never the reference, even if it is the most common.

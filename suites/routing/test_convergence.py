@@ -97,9 +97,9 @@ def test_ipcache_converges_within_budget(plan: Plan, churn: PodChurn, evidence: 
     existing = churn.probe_pods(on_host=False, inside=region.name)[-1]
     observers = churn.probe_pods(on_host=False, outside=region.name)
     control = f"the pod {existing.address}"
-    if churn.check_baseline(region.name, observers, in_ipcache(existing.address), what=control):
+    if churn.check_baseline(region.name, observers, in_ipcache(existing), what=control):
         pod = churn.start(region.name, existing.node)
-        subject, condition = f"the address {pod.address} of a pod on {pod.node}", in_ipcache(pod.address)
+        subject, condition = f"the address {pod.address} of a pod on {pod.node}", in_ipcache(pod)
         cause = f"the IP was not written to the kvstore of {region.name}, or the agent does not watch that kvstore"
         churn.await_convergence(subject, observers, condition, appears=True, budget=budget, cause=cause)
         churn.stop(pod)

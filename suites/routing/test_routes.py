@@ -881,7 +881,9 @@ def test_vpc_routes_pod_cidrs_to_nodes(
     for table, block in blocks:
         address = addresses.get((block.region, block.node or ""))
         if address is None:
-            gaps.append(Finding("node " + NodeRef(block.region, block.node), "an InternalIP", "none was observed"))
+            gaps.append(
+                Finding("node " + NodeRef(block.region, block.node or ""), "an InternalIP", "none was observed")
+            )
             continue
         violations += (
             Finding(

@@ -51,7 +51,11 @@ def test_runner_code_names_no_linux_only_interface():
 
 def test_runner_code_imports_without_the_lab_and_the_agent():
     modules = [name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in SOURCES]
-    imports = ", ".join(module for module in modules if not module.endswith("__main__"))
+    imports = ", ".join(
+        f"meshproof.{module.removeprefix('meshproof.')}"
+        for module in modules
+        if "." in module and "__main__" not in module
+    )
     script = f"import sys; sys.modules.update(dict.fromkeys({NOT_IMPORTABLE})); import {imports}"
     subprocess.run([sys.executable, "-c", script], cwd=ROOT, check=True)
 

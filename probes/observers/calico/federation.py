@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
@@ -444,5 +444,6 @@ def verify_api_certificate(
         base64.b64decode(handshake["certificate"]), host, load_certificates(ca_bundle), presented_chain(handshake)
     )
     typha_error = link.message if link is not None and _CERTIFICATE_ERROR.search(link.message) else ""
-    problem = result.problem or typha_error
+    if typha_error:
+        result = replace(result, problem=result.problem or typha_error, verified=False)
     return result.of_datastore(region, seen_from, host)

@@ -206,7 +206,8 @@ class _EncapsulationObserver:
         with ThreadPoolExecutor(max_workers=max(1, len(vantages)), thread_name_prefix="encapsulation") as pool:
             at_vantages = pool.map(at_vantage, vantages)
             responses: AgentResponses = {}
-            responses.update(self.mesh.each(pods, lambda pod: pod.region, in_pod))
+            in_pods = self.mesh.each(pods, lambda pod: pod.region, in_pod)
+            responses.update(in_pods)
             responses.update(zip(vantages, at_vantages, strict=True))
         return responses
 

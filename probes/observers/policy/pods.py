@@ -313,7 +313,7 @@ def _start_all(
     )
 
 
-def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tuple[NodePorts, str]:
+def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tuple[NodePorts, ApiError | None]:
     """Create the pod and its Service. Return (NodePorts, Service error); raises as `deploy.create`."""
     created = deploy.create(cluster, test_pod.pod, manifest)
     try:

@@ -113,7 +113,7 @@ def test_undeclared_features_are_skipped():
         plan=vary(HEALTHY.plan, egress=None, encapsulation=Encapsulation.NONE),
     )
     results = verdicts(world)
-    for requirement, outcome in (("NET-ROUTE-008", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
+    for requirement, outcome in (("NET-POD-007", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
         assert results[requirement].outcome is outcome
         assert results[requirement].observed
 

@@ -83,7 +83,7 @@ def test_another_version_keeps_the_checksums_valid(run, monkeypatch, capsys):
 @pytest.mark.parametrize("name", ["compliance.html", "compliance.md", "summary.md", "junit.xml"])
 def test_report_has_confirm_command_and_no_injected_markup(original, name):
     text = (original / name).read_text()
-    assert "get pods -A -o wide" in text
+    assert "get blockaffinities.crd.projectcalico.org -o yaml" in text
     assert MARKUP not in text
 
 

@@ -214,4 +214,4 @@ def test_environment_error_takes_precedence_over_probe_error(run, calls, monkeyp
 
 def test_a_region_without_probe_pods_gives_the_cause():
     gap = Gap("east", "probe pods", "the exec did not finish within 20 s")
-    assert ProbeSet("run-1", "meshproof", "", (), gaps=(gap,)).absence("east").endswith(gap.error)
+    assert str(ProbeSet("run-1", "meshproof", "", (), gaps=(gap,)).absence("east")).endswith(gap.error)

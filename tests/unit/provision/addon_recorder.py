@@ -27,6 +27,7 @@ def sample(kind, **changes):
     data = yaml.safe_load(
         (ROOT / f"examples/environments/{'azure-cilium' if kind == 'cilium' else 'aws-calico'}.yaml").read_text()
     )
+    data["cni"].pop("federation", None)  # the add-on installs open-source Calico
     if kind == "native":
         bgp = dict.fromkeys(("as_number", "cluster_id", "route_reflectors"))
         data |= {"profile": "custom", "cni": {"kind": kind}, "regions": [merged(each, bgp) for each in data["regions"]]}

@@ -20,7 +20,7 @@ def test_a_page_has_title_method_and_remedy():
     [
         ("NET-ADDR-001", "**Needs:** underlay.cloud_facts"),
         ("NET-ADDR-001", "**Can cause:** `underlay-outage`"),
-        ("NET-UNDR-003", "**Cloud:** azure"),
+        ("NET-UNDR-013", "**Cloud:** azure"),
         ("NET-ROUTE-004", "**Level:** SHOULD"),
         ("NET-ROUTE-019", "**CNI:** cilium"),
         ("MESH-CP-002", "(cni.federation)"),

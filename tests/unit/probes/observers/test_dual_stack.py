@@ -36,7 +36,7 @@ UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
 PODS = {
     ProbePod(each.region, each.node, each.namespace, f"p{index}", False, each.address, ipv6_address=ipv6_of(each)): each
     for index, each in enumerate(world.PARTICIPANTS)
-    if each.name in ("database-10", "client-20", "no-role")
+    if each.name in ("database-10", "database-11", "store-30", "client-20", "no-role")
 }
 CLIENTS = [pod for pod, participant in PODS.items() if participant.role == "client"]
 ROUTER = """
@@ -86,7 +86,7 @@ def set_rules(router, *rules, hook="filter hook forward"):
 
 
 def reachability(mesh, pods=CLIENTS):
-    ready = (deploy._start_listeners(mesh.cluster(pod.region), pod, ttl=timedelta(minutes=5)).pod for pod in pods)
+    ready = (deploy._start_listeners(mesh.cluster(pod.region), pod, ttl=timedelta(minutes=5)) for pod in pods)
     matrix = observe_reachability(mesh, ProbeSet("run", world.PROBES, "", tuple(ready)))
     matrix = from_json(ReachabilityMatrix, to_json(matrix))
     judges = {"connectivity": partial(check_between_clusters, PLAN, Inventory((), (), ()))}
@@ -102,11 +102,11 @@ def test_both_families_are_reachable(mesh):
 
 def test_detects_ipv6_filter(mesh, router):
     set_rules(router, f"ip6 daddr {CLIENTS[0].ipv6_address} ct state new reject with icmpv6 admin-prohibited")
-    verdicts = reachability(mesh)
-    for protocol in ProbeProtocol:
-        assert verdicts[protocol].outcome is Outcome.VIOLATED
-        assert all(each.subject.endswith(f"{CLIENTS[0].ipv6_address}) (IPv6)") for each in verdicts[protocol].findings)
-    assert "administratively prohibited from fd00::1" in verdicts["udp"].observed
+    verdict = reachability(mesh)["connectivity"]
+    assert verdict.outcome is Outcome.VIOLATED
+    assert all(each.subject.endswith(f"{CLIENTS[0].ipv6_address}) (IPv6)") for each in verdict.findings)
+    assert all(protocol.name in verdict.observed for protocol in ProbeProtocol), verdict.observed
+    assert "administratively prohibited from fd00::1" in verdict.observed
 
 
 def test_detects_ipv6_snat(mesh, router):
@@ -117,7 +117,7 @@ def test_detects_ipv6_snat(mesh, router):
 
 
 def test_pod_without_ipv6_is_inconclusive(mesh):
-    verdict = reachability(mesh, [replace(CLIENTS[0], ipv6_address=None), *CLIENTS[1:]])["tcp"]
+    verdict = reachability(mesh, [replace(CLIENTS[0], ipv6_address=None), *CLIENTS[1:]])["connectivity"]
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "expected an address in ipv6_pod_cidr" in verdict.observed
 
@@ -131,15 +131,16 @@ def test_fragments_on_a_jumbo_path(router, make_pod):
 
 def enforcement(mesh, router, *extra_rules):
     """Return healthy IPv4 facts, and the results of probing a filter that implements the intent over IPv6."""
-    database, clients = (
+    database, clients, stores = (
         ", ".join(str(pod.ipv6_address) for pod, each in PODS.items() if each.role == role)
-        for role in ("database", "client")
+        for role in ("database", "client", "store")
     )
     set_rules(
         router,
         "ct state established,related accept",
         *extra_rules,
         f"ip6 saddr {{ {database}, {clients} }} ip6 daddr {{ {database} }} tcp dport {{ 26257, 8080 }} accept",
+        f"ip6 saddr {{ {database} }} ip6 daddr {{ {stores} }} tcp dport 2379 accept",
         *(f"ip6 {end} {{ {database} }} drop" for end in ("saddr", "daddr")),
     )
     endpoints = (to_flow_endpoint(PolicyPod(pod, each.kind, each.role, each.listening)) for pod, each in PODS.items())

@@ -11,12 +11,13 @@ import pytest
 from meshproof.kube.errors import ApiError, ExecFailed, PodGone
 from meshproof.model.facts import Gap, NodePair, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
 from meshproof.model.plan import Cni, EgressTarget
+from meshproof.model.quantity import pod_requests
 from meshproof.probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
 from meshproof.probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
 from meshproof.probes.observers.calico.forwarding import observe_forwarding, read_sets
 from meshproof.probes.observers.calico.routing import observe_routing, unsynchronized_peers
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
-from meshproof.probes.observers.inventory import observe_inventory, read_pod, read_service
+from meshproof.probes.observers.inventory import observe_inventory, read_service
 from meshproof.probes.observers.mtu.path_mtu import observe_mtu, read_path
 from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.reachability.idle import observe_idle
@@ -595,4 +596,4 @@ def test_dns_query_name_is_cluster_specific(make_cluster):
 def test_init_container_request_includes_running_sidecars():
     one_core = {"resources": {"requests": {"cpu": "1"}}}
     spec = {"initContainers": [one_core | {"restartPolicy": "Always"}, one_core]}
-    assert read_pod("r", api_pod("a") | {"spec": spec}).cpu == 2000
+    assert pod_requests({"spec": spec})["cpu"] == 2000

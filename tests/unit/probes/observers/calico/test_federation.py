@@ -1,6 +1,8 @@
 """The observers for Calico components, federation and federated Services."""
 
+from functools import partial
 from ipaddress import IPv4Address
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +16,7 @@ from meshproof.probes.observers.calico.federation import (
     verify_api_certificate,
 )
 from meshproof.probes.observers.calico.services import BACKING_LABEL, FEDERATED, SELECTOR, SLICES, observe_services
+from meshproof.probes.observers.tls.handshakes import self_signed_credential
 from meshproof.probes.runtime.deploy import OWNED
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -141,6 +144,15 @@ def test_counts_foreign_nodes_and_blocks(make_cluster, make_mesh):
     facts = observe_federation(make_mesh(mixed, cluster_of(make_cluster, OHIO, 1)), EMPTY)
     counts = {(c.owner, c.kind): c.entries for c in facts.contents if c.region == EAST}
     assert counts == {(EAST, "nodes"): 1, (OHIO, "nodes"): 1, (EAST, "blocks"): 2, (OHIO, "blocks"): 1}
+
+
+def test_certificate_error_in_typha_log_fails_verification():
+    pem = self_signed_credential("10.1.1.10").certificate
+    handshake = {"outcome": "open", "certificate": "".join(pem.splitlines()[1:-1]), "chain": []}
+    verify = partial(verify_api_certificate, OHIO, EAST, IPv4Address("10.1.1.10"), handshake, pem)
+    assert verify(None).verified is True
+    rejected = verify(SimpleNamespace(message="x509: certificate signed by unknown authority"))
+    assert (rejected.verified, rejected.problem) == (False, "x509: certificate signed by unknown authority")
 
 
 def test_missing_certificate_is_unverified():

@@ -20,8 +20,7 @@ from meshproof.model.facts import (
     ProbeOutcome,
 )
 from meshproof.model.fleet import VantageKind, VantagePoint
-from meshproof.model.quantity import parse_quantity
-from meshproof.probes.observers.inventory import read_node, read_pod
+from meshproof.model.quantity import parse_quantity, pod_requests
 from meshproof.probes.observers.underlay.nodes import (
     public_nodes,
     read_clock,
@@ -147,17 +146,6 @@ def test_rejects_invalid_quantity(text):
         parse_quantity(text)
 
 
-def test_parses_allocatable_and_schedulability():
-    node = {"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "1930m", "memory": "7097Mi"}}}
-    parsed = read_node("east", node)
-    assert (parsed.cpu, parsed.memory, parsed.schedulable) == (1930, 7097 << 20, True)
-    tainted = {**node, "spec": {"taints": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]}}
-    assert not read_node("east", tainted).schedulable
-    assert not read_node("east", {**node, "spec": {"unschedulable": True}}).schedulable
-    assert read_node("east", {**node, "spec": {"taints": [{"effect": "PreferNoSchedule"}]}}).schedulable
-    assert read_node("east", {"metadata": {"name": "n"}}).cpu is None
-
-
 def resources(**quantities):
     return {"resources": {kind: {"cpu": cpu, "memory": memory} for kind, (cpu, memory) in quantities.items()}}
 
@@ -170,8 +158,7 @@ def test_sums_container_requests():
             {**resources(requests=("100m", "1Mi")), "restartPolicy": "Always"},
         ],
     }
-    parsed = read_pod("east", {"metadata": {"name": "p", "namespace": "d"}, "spec": spec})
-    assert (parsed.cpu, parsed.memory) == (1500, (64 + 1024 + 1) << 20)
+    assert pod_requests({"spec": spec}) == {"cpu": 1500, "memory": (64 + 1024 + 1) << 20}
 
 
 # --- from outside ---------------------------------------------------------------------------------------------------
