@@ -76,18 +76,17 @@ def _address_findings(
         if view.source == FEDERATION and not view.networks:
             continue  # Typha reports a sync status but no addresses
         if missing := [pod for pod in pods if not any(pod.address in network for network in view.networks)]:
-            names = format_list(f"{pod.name} ({pod.address})" for pod in missing)
-            lacking[view.source, names].append(view)
+            lacking[view.source, format_list(f"{pod.name} ({pod.address})" for pod in missing)].append(view)
         elif view.source == NETWORK_SET and (
             unrelated := [pod for pod in others if not pod.host_network and _lists_host(view, pod.address)]
         ):
             names = format_list(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
             cause = "a former database pod address was reassigned, and the new pod inherits its access"
             findings.append(Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause))
-    for (source, names), group in lacking.items():
+    for (source, absent), group in lacking.items():
         nodes = format_list(view.node for view in group if view.node)
         origin = f"{source} on {nodes}" if nodes else source
-        findings.append(Finding(subject, "all database pod addresses", f"{origin} lacks {names}", _CAUSES[source]))
+        findings.append(Finding(subject, "all database pod addresses", f"{origin} lacks {absent}", _CAUSES[source]))
     return findings
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.reachability.matrix import check_source_preserved
-from meshproof.model.facts import Inventory, ProbeProtocol, ReachabilityMatrix
+from meshproof.model.facts import Inventory, PeerKind, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.ipv6 import merge_families, probe_ipv6
@@ -33,10 +33,16 @@ from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.conformance.test_ipv6 import PLAN, POLICIES, ipv6_of
 
 UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
+# A dependency is probed in its real pods only.
+STORES = [
+    replace(each, kind=PeerKind.MEMBER, name="etcd-0", namespace=each.region, address=world.address(each.region, 72))
+    for each in world.PARTICIPANTS
+    if each.role == "store"
+]
 PODS = {
     ProbePod(each.region, each.node, each.namespace, f"p{index}", False, each.address, ipv6_address=ipv6_of(each)): each
-    for index, each in enumerate(world.PARTICIPANTS)
-    if each.name in ("database-10", "database-11", "store-30", "client-20", "no-role")
+    for index, each in enumerate([*world.PARTICIPANTS, *STORES])
+    if each.name in ("database-10", "database-11", "etcd-0", "client-20", "no-role")
 }
 CLIENTS = [pod for pod, participant in PODS.items() if participant.role == "client"]
 ROUTER = """
@@ -105,7 +111,7 @@ def test_detects_ipv6_filter(mesh, router):
     verdict = reachability(mesh)["connectivity"]
     assert verdict.outcome is Outcome.VIOLATED
     assert all(each.subject.endswith(f"{CLIENTS[0].ipv6_address}) (IPv6)") for each in verdict.findings)
-    assert all(protocol.name in verdict.observed for protocol in ProbeProtocol), verdict.observed
+    assert f"{len(CLIENTS[1:]) * len(ProbeProtocol)} x prohibited" in verdict.observed
     assert "administratively prohibited from fd00::1" in verdict.observed
 
 
@@ -131,16 +137,22 @@ def test_fragments_on_a_jumbo_path(router, make_pod):
 
 def enforcement(mesh, router, *extra_rules):
     """Return healthy IPv4 facts, and the results of probing a filter that implements the intent over IPv6."""
-    database, clients, stores = (
-        ", ".join(str(pod.ipv6_address) for pod, each in PODS.items() if each.role == role)
-        for role in ("database", "client", "store")
-    )
+
+    def addresses(role, regions=world.REGIONS):
+        pods = (pod for pod, each in PODS.items() if each.role == role and pod.region in regions)
+        return ", ".join(str(pod.ipv6_address) for pod in pods)
+
+    database, clients = addresses("database"), addresses("client")
     set_rules(
         router,
         "ct state established,related accept",
         *extra_rules,
         f"ip6 saddr {{ {database}, {clients} }} ip6 daddr {{ {database} }} tcp dport {{ 26257, 8080 }} accept",
-        f"ip6 saddr {{ {database} }} ip6 daddr {{ {stores} }} tcp dport 2379 accept",
+        *(
+            f"ip6 saddr {{ {addresses('database', [name])} }} ip6 daddr {addresses('store', [name])} "
+            "tcp dport 2379 accept"
+            for name in world.REGIONS
+        ),
         *(f"ip6 {end} {{ {database} }} drop" for end in ("saddr", "daddr")),
     )
     endpoints = (to_flow_endpoint(PolicyPod(pod, each.kind, each.role, each.listening)) for pod, each in PODS.items())

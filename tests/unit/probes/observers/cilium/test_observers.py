@@ -404,12 +404,15 @@ def run_in_shell(make_cluster, tmp_path, monkeypatch):
 
 
 def test_ipcache_lookup(run_in_shell):
-    assert run_in_shell(in_ipcache(IPv4Address("10.1.2.3"))) == (True, "")
-    assert run_in_shell(in_ipcache(IPv4Address("10.2.0.9")))[0]
-    assert not run_in_shell(in_ipcache(IPv4Address("10.1.2.0")))[0]
-    assert not run_in_shell(in_ipcache(IPv4Address("10.2.0.0")))[0], "that is a block"
+    def has(address):
+        return in_ipcache(ProbePod(EAST, "node-1", "probes", "probe", False, IPv4Address(address)))
+
+    assert run_in_shell(has("10.1.2.3")) == (True, "")
+    assert run_in_shell(has("10.2.0.9"))[0]
+    assert not run_in_shell(has("10.1.2.0"))[0]
+    assert not run_in_shell(has("10.2.0.0"))[0], "that is a block"
     with pytest.raises(ExecFailed, match="no agent"):
-        run_in_shell(in_ipcache(IPv4Address("10.1.2.3")), fail=True)
+        run_in_shell(has("10.1.2.3"), fail=True)
 
 
 def test_ipcache_sampled_per_block_and_endpoint(run_in_shell):
