@@ -30,7 +30,7 @@ from meshproof.suites.policy.test_denied import (
 )
 from meshproof.suites.reachability.test_matrix import check_between_clusters, check_each_family
 from tests.unit.analysis.policy.conformance import policy_world as world
-from tests.unit.analysis.policy.conformance.test_ipv6 import PLAN, POLICIES, ipv6_of
+from tests.unit.analysis.policy.conformance.test_ipv6 import CIDRS, PLAN, POLICIES, ipv6_of
 
 UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
 # A dependency is probed in its real pods only.
@@ -159,15 +159,23 @@ def enforcement(mesh, router, *extra_rules):
     return merge_families(world.enforcement(), probe_ipv6(mesh, FlowMatrix(PLAN.policy, False, tuple(endpoints))))
 
 
+def policy_for_both_families(region):
+    spec = world.policy_spec(region)
+    store = spec["egress"][-1]
+    spec["egress"].append({**store, "destination": {**store["destination"], "nets": [str(CIDRS[region])]}})
+    return world.policy_object(region, spec)
+
+
 def test_policy_is_enforced_over_ipv6(mesh, router):
+    policies = replace(POLICIES, objects=tuple(map(policy_for_both_families, world.REGIONS)))
     mesh.port_scan_width = "sample"
     facts = enforcement(mesh, router)
     denials = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
     for judge in (test_database_pods_reach_peers_and_dependencies, test_declared_clients_reach_sql, *denials):
-        verdict = judge(PLAN, POLICIES, facts)
+        verdict = judge(PLAN, policies, facts)
         assert verdict.outcome is Outcome.MET, verdict.observed
     assert {each.protocol for each in facts.sweeps if facts.participants[each.target].family == 6} == {"TCP", "UDP"}
-    assert not find_disagreements(PLAN, POLICIES, facts)
+    assert not find_disagreements(PLAN, policies, facts)
 
 
 def test_detects_port_that_is_open_over_ipv6_only(mesh, router):
