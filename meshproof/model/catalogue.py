@@ -216,7 +216,7 @@ def load_catalogue(suites: Path = SUITES) -> Catalogue:
 @cache
 def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
     with _error_context(path := suites / "catalogue.yaml"):
-        index = _fields(yaml.load(path.read_bytes(), _LOADER), _INDEX, ("areas", "failure_modes"))  # noqa: S506
+        index = _fields(_read_yaml(path), _INDEX, ("areas", "failure_modes"))
         if unlisted := {file.parent.name for file in suites.glob("*/requirements.yaml")} - set(index["areas"]):
             raise CatalogueError(f"areas: {min(unlisted)} is missing")
     folders = {folder.name: folder for folder in (*(suites / suite for suite in index["areas"]), *added)}
@@ -232,10 +232,33 @@ def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
     )
 
 
+def _read_yaml(path: Path) -> Any:
+    with path.open("rb") as stream:
+        loader = _LOADER(stream)
+        if (root := loader.get_single_node()) is None:
+            return None
+    _reject_duplicate_keys(root, set())
+    return loader.construct_document(root)
+
+
+def _reject_duplicate_keys(node: yaml.Node, seen: set[yaml.Node]) -> None:
+    """PyYAML keeps the last of two equal keys, which would drop a requirement without a message."""
+    if not isinstance(node, yaml.MappingNode) or node in seen:
+        return
+    seen.add(node)
+    lines: dict[str, int] = {}
+    for key, value in node.value:
+        name, line = str(key.value), key.start_mark.line + 1
+        if name in lines:
+            raise CatalogueError(f"line {line}: {name} is a duplicate key; the first is on line {lines[name]}")
+        lines[name] = line
+        _reject_duplicate_keys(value, seen)
+
+
 def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[Requirement]:
     parsers: _Parsers = {**_ENTRY, "confirm": lambda name: commands.get(_name(name, commands), ())}
     with _error_context(path):
-        area = _fields(yaml.load(path.read_bytes(), _LOADER), _AREA, ("area", "name", "requirements"))  # noqa: S506
+        area = _fields(_read_yaml(path), _AREA, ("area", "name", "requirements"))
         for identifier, entry in area["requirements"].items():
             with _error_context(identifier):
                 if str(identifier).rpartition("-")[0] != area["area"]:
@@ -316,6 +339,13 @@ def _names(values: Any, known: Collection[str] = ()) -> tuple[str, ...]:
     return tuple(_name(value, known) for value in _typed(list, values))
 
 
+def _member(kind: type[Enum], value: Any) -> Enum:
+    values = [each.value for each in kind]
+    if value not in values:
+        raise CatalogueError(f"expected one of {', '.join(values)}; found {value!r}")
+    return kind(value)
+
+
 def _cni_name(cni: Cni) -> str:
     return cni.value.partition("-")[0]
 
@@ -332,12 +362,12 @@ _INDEX: _Parsers = {
 _AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}
 _METHOD: _Parsers = {each.name: _text for each in fields(Method)}
 _ENTRY: _Parsers = {
-    "severity": Severity,
-    "level": Level,
-    "layer": Layer,
+    "severity": partial(_member, Severity),
+    "level": partial(_member, Level),
+    "layer": partial(_member, Layer),
     "cni": partial(_names, known=set(map(_cni_name, Cni))),
     "cloud": partial(_name, known=("aws", "azure")),
-    "needs": lambda names: frozenset(map(Capability, _names(names))),
+    "needs": lambda names: frozenset(_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
     **dict.fromkeys(("title", "remedy"), _text),
     **dict.fromkeys(("two_regions", "affects_service", "per_path"), partial(_typed, bool)),

@@ -99,8 +99,11 @@ def observer(
             raise ValueError(f"{name} is the name of a fixture, or cannot be one")
         if (kind := get_type_hints(function).get("return")) is None:
             raise ValueError(f"{function.__name__} needs a return annotation: the type of its facts")
+        names, known = set(needs), [each.value for each in Capability]
+        if unknown := names.difference(known):
+            raise ValueError(f"needs: expected one of {', '.join(known)}; found {min(unknown)!r}")
         rules = rbac if callable(rbac) else lambda _scope: rbac
-        capabilities = frozenset(map(Capability, needs))
+        capabilities = frozenset(map(Capability, names))
         _declared[name] = Family(function, kind, phase, tuple(after), cross_region, needs_database, capabilities, rules)
         return function
 

@@ -157,8 +157,10 @@ def test_links_resolve_through_failure_modes_and_from_either_end(tmp_path):
         ({"method": None}, "method is missing"),
         ({"remedy": None}, "remedy is missing"),
         ({"remedy": ""}, "remedy is missing"),
-        ({"severity": "bad"}, "severity: 'bad' is not a valid Severity"),
-        ({"needs": ["magic"]}, "needs: 'magic' is not a valid Capability"),
+        ({"severity": "bad"}, "severity: expected one of blocker, critical, normal, minor; found 'bad'"),
+        ({"level": "may"}, "level: expected one of must, should; found 'may'"),
+        ({"layer": ["dns"]}, "layer: expected one of addressing, underlay, .*, hygiene; found"),
+        ({"needs": ["magic"]}, "needs: expected one of bgp, .*; found 'magic'"),
         ({"cni": ["weave"]}, "cni: weave is unknown"),
         ({"cni": "calico"}, "cni: expected a list, found 'calico'"),
         ({"cloud": "asure"}, "cloud: asure is unknown"),
@@ -177,6 +179,22 @@ def test_invalid_entry_error_names_file_and_id(tmp_path, entry, message):
 def test_rejects_invalid_failure_mode(tmp_path, implies, message):
     with pytest.raises(CatalogueError, match=f"catalogue.yaml: failure_modes: .*{message}"):
         load(tmp_path, {}, implies)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("requirements:\n  X-1: {}\n  X-1: {}", "line 3: X-1 is a duplicate key; the first is on line 2"),
+        ("requirements:\n  X-1:\n    layer: dns\n    layer: tls", "line 4: layer is a duplicate key"),
+        ("name: [", '(?s:.*)requirements.yaml", line'),
+        ("", "expected a dict, found None"),
+    ],
+)
+def test_rejects_invalid_yaml(tmp_path, text, message):
+    write_catalogue(tmp_path, {"x": {"requirements": {}}})
+    (tmp_path / "x/requirements.yaml").write_text(text)
+    with pytest.raises(CatalogueError, match=f"x/requirements.yaml: {message}"):
+        load_catalogue(tmp_path)
 
 
 def test_rejects_entry_in_wrong_area(tmp_path):
