@@ -80,8 +80,9 @@ class LazyGroup(click.Group):
         if name is not None:
             identifier = name.replace("-", "_")
             command = getattr(import_module(f"meshproof.cli.commands.{identifier}"), identifier)
-            if not isinstance(command, click.Group) and _SUITE not in command.params:
-                command.params.append(_SUITE)
+            for each in command.commands.values() if isinstance(command, click.Group) else [command]:
+                if _SUITE not in each.params:
+                    each.params.append(_SUITE)
         return name, command, remaining
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
