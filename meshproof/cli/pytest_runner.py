@@ -65,8 +65,8 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
         arguments: passed on unchanged.
     """
     command = [sys.executable, "-P", "-m", "pytest", str(_PACKAGE / "suites"), "-c", str(_PACKAGE / "pytest.ini")]
-    command += ["-p", "meshproof.fixtures.plugin", "--brief"]  # only a clone has conftest.py
     command += ["-o", f"pythonpath={shlex.quote(str(_PACKAGE.parent))}"]  # this copy, also if it is not installed
+    command += ["-p", "meshproof.fixtures.plugin", "--brief"]  # only a clone has conftest.py
     command += [f"--suite={folder}" for folder in added_suites()]
     for name, given in options.items():
         flag = f"--{name.replace('_', '-')}"
