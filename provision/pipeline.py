@@ -28,7 +28,7 @@ from meshproof.provision.environment.sections.provider import (
     SshSettings,
 )
 from meshproof.provision.errors import CompoundError, ProvisionError
-from meshproof.provision.infrastructure import Infrastructure, ManagedResource
+from meshproof.provision.infrastructure import Infrastructure, ManagedResource, PartialListError
 from meshproof.provision.infrastructure.cost import require_budget
 from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
 from meshproof.provision.outages.journal import JOURNAL_FILE, Journal
@@ -126,10 +126,14 @@ class Pipeline:
 
     def down(self, only: ProvisioningRun | None = None) -> list[ManagedResource]:
         """Delete one run, or all runs of this environment, then the local state. Return the deleted resources."""
-        existing = [each for each in self.resources() if only is None or each.run == only.id]
+        try:
+            found, unlisted = self.resources(), []
+        except PartialListError as error:
+            found, unlisted = [each for each in error.found if each.environment == self.environment.name], [error]
+        existing = [each for each in found if only is None or each.run == only.id]
         if run := self.state.read_run():
             self.state.write_run(replace(run, ready=False))
-        self._delete(existing)
+        self._delete(existing, *unlisted)
         self.state.clear()
         return existing
 
@@ -176,8 +180,8 @@ class Pipeline:
             return
         raise ProvisionError(problem, where=run.environment, remedy="run `meshproof down FILE` first")
 
-    def _delete(self, resources: Iterable[ManagedResource]) -> None:
-        errors = []
+    def _delete(self, resources: Iterable[ManagedResource], *earlier: ProvisionError) -> None:
+        errors = list(earlier)
         for run_id in sorted({each.run for each in resources}):
             try:
                 self.infrastructure.down(run_id)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from meshproof.model.formatting import format_list
 from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, RUN_TAG
 from meshproof.provision.cluster_spec import FIRST_NODE, node_names
-from meshproof.provision.errors import ProvisionError
+from meshproof.provision.errors import CompoundError, ProvisionError
 
 if TYPE_CHECKING:
     from meshproof.model.plan import Plan, RegionPlan
@@ -55,6 +55,14 @@ class ManagedResource:
             return datetime.fromisoformat(self.tags[EXPIRES_TAG]) <= now
         except (KeyError, TypeError, ValueError):
             return False
+
+
+class PartialListError(CompoundError):
+    """Some regions could not be listed. `found` has the resources of the others."""
+
+    def __init__(self, error: ProvisionError, found: list[ManagedResource]) -> None:
+        super().__init__("not every region could be listed", [error])
+        self.found = found
 
 
 class Infrastructure(Protocol):

@@ -48,7 +48,7 @@ def test_retries_transient_errors(site, cloud):
             "no capacity",
         ),
         ("aws", ApiFault("Accept", "RequestExpired"), "peer VPCs", "invalid or expired"),
-        ("aws", ApiFault("GetCallerIdentity", "ExpiredToken", 403), "verify account", "invalid or expired"),
+        ("aws", ApiFault("GetCallerIdentity", "ExpiredToken", 403), "list resources", "invalid or expired"),
         ("aws", ApiFault("Allocate", "UnauthorizedOperation", 403), "launch instances", "permission denied"),
         ("azure", ApiFault("PUT .*/deployments/", "TooManyRequests", 429), "deploy", "is throttling"),
         ("azure", ApiFault("PUT .*/deployments/", LOST), "deploy", "no response from Azure"),
@@ -122,6 +122,18 @@ def test_down_continues_past_failed_region(site):
     site.double.faults = [ApiFault("west-1 DeleteVpc$", "DependencyViolation")]
     assert "resources are left" in site.provision("down", status=4)
     assert site.double.inventory() == {"vpc": 1}
+
+
+@pytest.mark.parametrize("cloud", ["aws"])
+def test_down_continues_past_unavailable_region(site):
+    site.provision("up")
+    site.double.faults = [ApiFault("us-east-1 ", "Unavailable", 503)]
+    assert "list resources (us-east-1)" in site.provision("down", status=4)
+    assert [len(site.double.instances(region)) for region in site.double.regions] == [1, 0, 0]
+    assert site.pipeline.state.read_run()
+    site.double.faults = []
+    site.provision("down")
+    assert not site.double.inventory()
 
 
 @pytest.mark.parametrize("kept", [False, True])

@@ -15,8 +15,15 @@ from meshproof.model.plan import Encapsulation, Plan
 from meshproof.provision.cloud.ec2 import Ec2, Json, tags_of
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.environment.sections.provider import AwsSettings
-from meshproof.provision.errors import ProvisionError
-from meshproof.provision.infrastructure import GIB, SSH_USER, ManagedResource, planned_nodes, public_keys
+from meshproof.provision.errors import CompoundError, ProvisionError
+from meshproof.provision.infrastructure import (
+    GIB,
+    SSH_USER,
+    ManagedResource,
+    PartialListError,
+    planned_nodes,
+    public_keys,
+)
 from meshproof.provision.infrastructure.aws import preflight, resources, security_group
 from meshproof.provision.infrastructure.aws.resources import ensure, state_of
 from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
@@ -56,9 +63,19 @@ class AwsInfrastructure:
 
     def resources(self) -> list[ManagedResource]:
         """List the tagged resources in the planned regions."""
-        region, account = self.plan.regions[0].name, self.settings.account
-        self.runner.run([Step("verify account", "", lambda step: Ec2(region, step).require_account(account))])
-        return [each for found in self._each_region("list resources", resources.scan).values() for each in found]
+        listed: dict[str, list[ManagedResource]] = {}
+
+        def scan(ec2: Ec2) -> None:
+            ec2.require_account(self.settings.account)  # in each region, because any of them may be unavailable
+            listed[ec2.region] = resources.scan(ec2)
+
+        try:
+            self._each_region("list resources", scan)
+        except ProvisionError as error:
+            if listed:
+                raise PartialListError(error, [each for found in listed.values() for each in found]) from error
+            raise (error.errors[0] if isinstance(error, CompoundError) else error) from None  # such as a wrong account
+        return [each for region in self.plan.regions for each in listed[region.name]]
 
     def preflight(self) -> None:
         """Check instance type, image and quotas in every region."""
