@@ -37,6 +37,8 @@ def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
 
 def with_drift(run: FinishedRun) -> FinishedRun:
     """Add the changes since the latest comparable run in the same directory, if there is one."""
+    if run.compliance.run.problem and not any(row.verdict in DECIDED for row in run.compliance.requirements):
+        return run  # it ended before the first check
     skipped: list[str] = []
     for folder in _earlier_runs(run):
         try:

@@ -115,14 +115,15 @@ def _coverage(compliance: Compliance) -> Iterator[_Field]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
         yield _Field("Not observed", [first, remedy], 2, 1, "yellow")
+    hidden = [row.id for row in compliance.requirements if any(x.verdict is Outcome.NOT_COVERED for x in row.tests)]
     if compliance.gate.result != "INTERRUPTED":
         blocking = not compliance.root_cause and any(
-            ids[0] in compliance.gate.blocking for _, ids in compliance.untested
+            ids[0] in compliance.gate.blocking and ids[0] not in hidden for _, ids in compliance.untested
         )
         yield _Field("Not tested", [_group(ids, why) for why, ids in compliance.untested], 1, 2, "yellow")
         yield _Field("  remedy", ["enable them, or list them in scope.exclude"] * blocking, 1, 2)
-    if hidden := [row for row in compliance.requirements if any(x.verdict is Outcome.NOT_COVERED for x in row.tests)]:
-        text = _group([row.id for row in hidden], "violated or inconclusive outside the selected region or node")
+    if hidden:
+        text = _group(hidden, "violated or inconclusive outside the selected region or node")
         yield _Field("Elsewhere", [text], 1, 0, "yellow")
     flows = (row for row in compliance.requirements if row.area == "NET-FLOW" and row.remarks)
     yield _Field("Flows", [f"{row.verdict.value}: {', '.join(row.objects) or row.reason}" for row in flows], 2, 2)
