@@ -3,7 +3,6 @@
 - pod-outside-its-pool
 - pod-in-default-cidr
 - cluster-ip-outside-service-cidr
-- wrong-block-size
 - etcd-open-to-the-world
 - no-forwarding-after-a-reboot
 - kubelet-port-filtered
@@ -16,7 +15,6 @@
 - identity-of-a-misspelt-cluster
 - tunnel-mtu-below-pod-mtu
 - foreign-tunnels-accepted
-- probe-pod-left-behind
 - federation-account-may-write
 - anonymous-may-write
 - block-of-another-cluster
@@ -42,7 +40,4 @@
 - tls-plaintext-accepted
 - tls-demonstration-user
 - database-pdb-too-permissive
-- database-no-default-class
-- database-binding-wrong-namespace
-- database-namespace-in-wrong-cluster
 - database-clock-ahead

@@ -31,7 +31,7 @@ def test_faults_are_detected(assert_detected):
 
 def test_failed_requests_flip_no_verdict(lab, tmp_path):
     areas = ("NET-ADDR", "NET-ROUTE", "MESH-CP")
-    faults = ("stale-peer-address", "local-service-cidr-in-fib", "second-plugin", "wrong-block-size")
+    faults = ("stale-peer-address", "local-service-cidr-in-fib", "second-plugin", "pod-outside-its-pool")
     selection = [*(f"--requirement={area}" for area in areas), *(f"--fault={name}" for name in faults)]
     options = [
         f"--lab={lab.state.name}",

@@ -44,6 +44,19 @@ def without(role, rule):
     return role | {"rules": kept}
 
 
+def granting(rule):
+    """Return the paths of the roles that grant the permission, in its namespace or in the whole cluster."""
+    scopes = {str(replace(rule, namespace=None)): "clusterroles"}
+    if rule.namespace:
+        scopes[str(rule)] = f"namespaces/{rule.namespace}/roles"
+    return {
+        f"{RBAC}/{scopes[each]}/meshproof-{role.name}"
+        for role in ROLES
+        for each in map(str, role.rules)
+        if each in scopes
+    }
+
+
 def test_generated_roles_are_sufficient(verifier):
     preflight.check(verifier)
 
@@ -58,10 +71,8 @@ def test_verifier_cannot_list_secrets(verifier):
 
 @pytest.mark.parametrize("rule", RULES.values(), ids=str)
 def test_preflight_reports_missing_rule(control, verifier, rule):
-    kind = f"namespaces/{rule.namespace}/roles" if rule.namespace else "clusterroles"
     with ExitStack() as restore:
-        for granting in (each.name for each in ROLES if str(rule) in map(str, each.rules)):
-            path = f"{RBAC}/{kind}/meshproof-{granting}"
+        for path in granting(rule):
             role = control.get(REGION, path)
             restore.callback(control.replace, REGION, path, role)
             control.replace(REGION, path, without(role, rule))

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import venv
+from functools import partial
 from importlib.metadata import distribution, distributions
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -49,7 +50,7 @@ def folder():
         yield folder
 
 
-def test_validate_replay_and_attach(lab, folder):
+def test_validate_replay_and_attach(lab, control, folder, request):
     document = yaml.safe_load(lab.folder.environment.read_text())
     shutil.copy(lab.folder.path / document["kubeconfig"], folder / "kubeconfig")
     document = {key: value for key, value in document.items() if key not in ("provider", "ssh", "outside")}
@@ -83,6 +84,13 @@ def test_validate_replay_and_attach(lab, folder):
 
     expected = dict.fromkeys(("NET-ADDR-005", "NET-POD-002", "MESH-CP-002", "ACME-001", "ACME-002"), "met")
     selection = "--suite team-suite " + " ".join(f"--requirement {each}" for each in expected)
+    assert "may not\n  list storageclasses" in meshproof(f"run prod.yaml -n 0 {selection}", 4)
+    for region in control.plan.regions:
+        for each in yaml.safe_load_all(meshproof(f"rbac prod.yaml --suite team-suite --region {region.name}")):
+            if each and each["metadata"]["name"] == "meshproof-observe-storage-classes":
+                path = f"/apis/rbac.authorization.k8s.io/v1/{each['kind'].lower()}s"
+                control.create(region.name, path, each)
+                request.addfinalizer(partial(control.delete, region.name, f"{path}/{each['metadata']['name']}"))
     meshproof(f"run prod.yaml -n 1 --record today {selection}")
     assert verdicts("reports") == expected
     assert "meshproof[capture]" in meshproof(f"replay today --reports again {selection} --requirement NET-MTU-004", 11)
