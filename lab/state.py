@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import os
 import select
 import shutil
@@ -173,7 +174,8 @@ def stop(lab: Lab) -> None:
     # leave PID 1 to be reaped by the host's init.
     inner = children_of(outer) if lab.state.api else ()
     targets = [process for process in (*inner, outer) if process.pid != os.getpid()]
-    if not all(list(map(_kill, targets))):
+    groups = [Path(each) for each in lab.state.cgroups]
+    if not all([_kill(process, groups) for process in targets]):  # noqa: C419 - a failure must not skip the others
         raise ProvisionError(
             "the lab's processes did not exit",
             where=lab.state.name,
@@ -183,7 +185,7 @@ def stop(lab: Lab) -> None:
         )
     with contextlib.suppress(ChildProcessError):
         os.waitpid(outer.pid, 0)  # reap it if this process is its parent
-    cgroups.remove(map(Path, lab.state.cgroups))
+    cgroups.remove(groups)
 
 
 def remove(lab: Lab) -> None:
@@ -192,7 +194,7 @@ def remove(lab: Lab) -> None:
     delete_directory(lab.folder)
 
 
-def _kill(process: Process) -> bool:
+def _kill(process: Process, groups: list[Path]) -> bool:
     """Send SIGKILL and return whether the process exited in time."""
     try:
         descriptor = os.pidfd_open(process.pid)
@@ -204,7 +206,11 @@ def _kill(process: Process) -> bool:
         signal.pidfd_send_signal(descriptor, signal.SIGKILL)
         poller = select.poll()
         poller.register(descriptor, select.POLLIN)
-        return bool(poller.poll(STOP_TIMEOUT / timedelta(milliseconds=1)))
+        for _ in range(math.ceil(STOP_TIMEOUT.total_seconds())):
+            if poller.poll(1000):
+                return True
+            cgroups.thaw(groups)
+        return False
     except ProcessLookupError:
         return True
     finally:

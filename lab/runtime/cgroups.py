@@ -31,13 +31,17 @@ cat >/dev/null
 settings=$1
 shift
 for group; do
-    for attempt in $(seq 300); do [ ! -d "$group" ] || find "$group" -depth -type d -delete && break; sleep 0.1; done
+    for attempt in $(seq 300); do
+        [ ! -d "$group" ] || find "$group" -depth -type d -delete && break
+        echo THAWED | find "$@" -name freezer.state -exec tee {} + >/dev/null
+        sleep 0.1
+    done
 done
 flock --exclusive --nonblock 1 || exit
 tac "$settings" | while read -r value file; do echo "$value" >"$file"; done
 : >"$settings"
 """
-"""Its standard input ends with the lab, and its standard output is the locked `ORIGINAL_SETTINGS`."""
+"""Its standard input ends with the lab, and its standard output is the locked `ORIGINAL_SETTINGS`. See also `thaw`."""
 
 
 def parents(membership: str, root: Path = ROOT) -> list[Path]:
@@ -108,6 +112,19 @@ def remove(groups: Iterable[Path]) -> None:
         for directory, _, _ in os.walk(group, topdown=False):
             with contextlib.suppress(OSError):
                 Path(directory).rmdir()
+
+
+def thaw(groups: Iterable[Path]) -> None:
+    """Thaw the cgroups and their descendants.
+
+    runc freezes a container while it signals its processes, and leaves it frozen if it is killed in that time. With
+    cgroup v1, SIGKILL does not end a frozen process, so its PID namespace never ends.
+    """
+    for group in groups:
+        for directory, _, files in os.walk(group):
+            if "freezer.state" in files:
+                with contextlib.suppress(OSError):  # removed in the meantime
+                    Path(directory, "freezer.state").write_text("THAWED")
 
 
 def _prepare_host(nodes: int, originals: TextIO) -> None:

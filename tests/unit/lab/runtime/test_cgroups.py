@@ -1,10 +1,13 @@
 """A lab's cgroups and host settings, on directories in place of the kernel's."""
 
 import os
+import subprocess
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
+from meshproof.lab import state
 from meshproof.lab.faults.control import wait_for
 from meshproof.lab.runtime import cgroups
 
@@ -62,3 +65,39 @@ def test_last_lab_restores_the_host_settings(root):
     wait_for(lambda: not (root / "originals").read_text(), timedelta(minutes=1), "the second lab's reaper")
     assert settings() == ["-cpu", "128"]
     assert not second.exists()
+
+
+@pytest.fixture
+def frozen():
+    """A process in a frozen cgroup, and that cgroup's parent."""
+    group = Path(f"/sys/fs/cgroup/freezer/meshproof-test-{os.getpid()}")
+    if not os.access(group.parent, os.W_OK):
+        pytest.skip("needs root and cgroup v1")
+    (container := group / "container").mkdir(parents=True)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        try:
+            (container / "cgroup.procs").write_text(str(process.pid))
+            (container / "freezer.state").write_text("FROZEN")
+            wait_for(lambda: (container / "freezer.state").read_text() == "FROZEN\n", timedelta(minutes=1), "freezing")
+            yield process, group
+        finally:
+            cgroups.thaw([group])
+    cgroups.remove([group])
+
+
+def test_stop_ends_a_frozen_process(frozen, tmp_path):
+    process, group = frozen
+    running = state.LabState("frozen", "", state.Process.of(process.pid), "", {}, cgroups=[str(group)])
+    state.stop(state.Lab(state.LabFolder(tmp_path), running))
+    assert not group.exists()
+
+
+def test_reaper_ends_a_frozen_process(frozen, root, monkeypatch):
+    process, group = frozen
+    monkeypatch.setattr(cgroups, "parents", lambda *_: [group.parent])
+    monkeypatch.setattr(cgroups.secrets, "token_hex", lambda _: group.name.removeprefix("meshproof-"))
+    monkeypatch.setattr(cgroups, "_create", lambda *_: None)
+    _, lifetime = cgroups.create(6)
+    process.kill()
+    os.close(lifetime)
+    wait_for(lambda: not group.exists(), timedelta(minutes=1), "the reaper")
