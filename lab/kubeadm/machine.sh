@@ -14,6 +14,7 @@ enter_cgroups() {
         own=$parent/${DISK##*/}.$boot
         mkdir "$own"
         echo $BASHPID >"$own/cgroup.procs"
+        [[ ! -e $own/freezer.state ]] || echo "$own" >"$DISK/freezer"
     done
 }
 
