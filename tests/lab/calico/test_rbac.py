@@ -19,8 +19,12 @@ RBAC = "/apis/rbac.authorization.k8s.io/v1"
 UNSERVED = {CALICO_GROUPS[1], CILIUM_GROUP, *(version.partition("/")[0] for version, *_ in OTHER_POLICIES)}
 """The API groups that the lab lacks, and for which a run therefore needs no permission."""
 
-ROLES = preflight.roles(Fleet(aws_calico("lab").plan, "lab", (), frozenset(Capability)), REGION)
-RULES = {str(rule): rule for role in ROLES for rule in role.rules if rule.group not in UNSERVED}
+FLEET = Fleet(aws_calico("lab").plan, "lab", (), frozenset(Capability))
+RULES = {
+    str(rule): rule for role in preflight.roles(FLEET, REGION) for rule in role.rules if rule.group not in UNSERVED
+}
+ROLES = preflight.roles(replace(FLEET, outage_timer=True), REGION)
+"""What the lab grants."""
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshproof.fixtures.checks import all_checks
-from meshproof.lab.tools.sweep.replay import is_flip, judge
+from meshproof.lab.tools.sweep.replay import evaluate, is_flip
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
@@ -30,7 +30,7 @@ def recorded(profile):
     return (
         plan,
         facts,
-        {check: judge(check, plan, facts) for check in all_checks() if check.inputs <= {"plan", "evidence", *facts}},
+        {check: evaluate(check, plan, facts) for check in all_checks() if check.inputs <= {"plan", "evidence", *facts}},
     )
 
 
@@ -54,7 +54,7 @@ def test_an_unread_region_flips_no_verdict(profile, family):
 def flipped(plan, judged, family, partial):
     met = {check: each for check, each in judged.items() if each.outcome is Outcome.MET and family in each.families}
     assert met
-    return [check.name for check in met if is_flip(met[check], judge(check, plan, partial), "error")]
+    return [check.name for check in met if is_flip(met[check], evaluate(check, plan, partial), "error")]
 
 
 @pytest.mark.parametrize("family", ["components", "underlay"])

@@ -58,7 +58,7 @@ def test_first_screen_and_sections(browser, red):
 
 
 def test_green_first_screen_has_the_key_figures_and_healthy_matrices_are_collapsed(browser, tmp_path):
-    tls = read_facts(RECORDINGS / "real-calico/facts/tls.json", Tls)
+    tls = read_facts(RECORDINGS / "real-calico/facts/tls.json.gz", Tls)
     browser.open(write_page(finished_run(tmp_path, outage=outage(), tls=tls)))
     rto, rpo, survival, ports, rtt, expiry = browser.texts("#figures b")
     assert (rto, rpo, survival, ports) == ("4.0 s (budget 30 s)", "0", "not measured", "TCP 8080, 26257")

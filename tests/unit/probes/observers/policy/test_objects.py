@@ -234,7 +234,7 @@ def loopback_mesh(make_mesh, make_cluster):
         cluster.exec = partial(exec_noninteractive, cluster.exec)
         probe = ProbePod(cluster.region, f"n{number}", "meshproof", f"{run}-{number}", False, address)
         pods.append(deploy._start_listeners(cluster, probe, ttl=timedelta(seconds=60)))
-    mesh = make_mesh(*clusters, capabilities=(Capability.POLICY,))
+    mesh = make_mesh(*clusters, capabilities=(Capability.POLICY, Capability.NODE_PROBES))
     plan = mesh.fleet.plan
     mesh.fleet = replace(
         mesh.fleet,
