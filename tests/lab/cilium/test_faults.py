@@ -5,4 +5,4 @@ import pytest
 
 @pytest.mark.changes_lab
 def test_faults_are_detected(assert_detected):
-    assert_detected("tunnel-map-entry-missing", "second-plugin", "kvstore-foreign-entries")
+    assert_detected("tunnel-map-entry-missing", "global-service-of-one-cluster", "kvstore-foreign-entries")
