@@ -104,7 +104,11 @@ class SharedLab:
 
     def health_error(self):
         """Return why the lab cannot serve another test, or "" if it can or none is running."""
-        return self._spec.health_error(self._lab) if self._spec else ""
+        if not self._spec:
+            return ""
+        # After the session's last test, the fixture `home` has already ended.
+        with mock.patch.dict(os.environ, MESHPROOF_HOME=str(self._lab.folder.path.parents[1])):
+            return self._spec.health_error(self._lab)
 
     def stop(self):
         self._spec = self._lab = None
