@@ -1,4 +1,4 @@
-"""The suites pass on two clusters, with a database and without one."""
+"""The suites run on two clusters, with a database and without one."""
 
 import json
 import re
@@ -23,18 +23,20 @@ def lab(shared_lab):
 
 @pytest.fixture
 def verdicts(meshproof, tmp_path):
-    def run(file):
+    def run(file, violated=()):
         result = meshproof("run", str(file), "-n", "0", "-m", "not disruptive", "--reports", str(tmp_path))
-        assert result.returncode == 0, result.stdout[-5000:] + result.stderr
+        assert result.returncode == (1 if violated else 0), result.stdout[-5000:] + result.stderr
         rows = json.loads((tmp_path / "latest/compliance.json").read_text())["requirements"]
-        assert not [row["id"] for row in rows if row["verdict"] in ("violated", "inconclusive")]
+        failed = {row["id"]: row["verdict"] for row in rows if row["verdict"] in ("violated", "inconclusive")}
+        assert failed == dict.fromkeys(violated, "violated")
         return {row["id"]: row["verdict"] for row in rows}
 
     return run
 
 
 def test_with_a_database(lab, verdicts):
-    found = verdicts(lab.folder.environment)
+    """With one voter in each of two regions, no majority survives the loss of a region, and the run must say so."""
+    found = verdicts(lab.folder.environment, violated=["DB-FORM-014"])
     assert {found[each] for each in ("NET-FLOW-001", "NET-FLOW-002", "DB-FORM-001", "NET-DNS-001")} == {"met"}
 
 
