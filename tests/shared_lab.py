@@ -71,10 +71,12 @@ class LabSpec:
         if self.until != "workloads":
             return "a lab without workloads has no readiness check"
         try:
-            control = LabControl(lab.state.name)
-            control.wait_healthy(RECOVERY_TIMEOUT)
-            if self.database:
-                wait_for(lambda: not database_health_error(control), RECOVERY_TIMEOUT, "a healthy database")
+            # After the last test, the fixture `home` has already ended.
+            with mock.patch.dict(os.environ, MESHPROOF_HOME=str(lab.folder.path.parents[1])):
+                control = LabControl(lab.state.name)
+                control.wait_healthy(RECOVERY_TIMEOUT)
+                if self.database:
+                    wait_for(lambda: not database_health_error(control), RECOVERY_TIMEOUT, "a healthy database")
         except (FaultError, ProvisionError) as error:
             return str(error)
         return ""
@@ -104,11 +106,7 @@ class SharedLab:
 
     def health_error(self):
         """Return why the lab cannot serve another test, or "" if it can or none is running."""
-        if not self._spec:
-            return ""
-        # After the session's last test, the fixture `home` has already ended.
-        with mock.patch.dict(os.environ, MESHPROOF_HOME=str(self._lab.folder.path.parents[1])):
-            return self._spec.health_error(self._lab)
+        return self._spec.health_error(self._lab) if self._spec else ""
 
     def stop(self):
         self._spec = self._lab = None
