@@ -1,7 +1,5 @@
 """Build the `nsenter` command lines that run a program on a lab's nodes, pods and routers."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

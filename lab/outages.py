@@ -4,8 +4,6 @@ Recovery steps are shell scripts, so that the injecting process, `meshproof heal
 can all run them.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Register, list, stop and remove the current user's labs."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

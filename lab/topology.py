@@ -4,8 +4,6 @@ The first three regions match two published environments, tigera-solutions/calic
 and cockroachlabs-field/cockroachdb-multiregion-k3s-ciliumcni-azure. Further regions continue the series.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, timedelta

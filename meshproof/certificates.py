@@ -1,7 +1,5 @@
 """Build X.509 certificates with P-256 keys, and encode them as PEM."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from cryptography import x509

@@ -1,7 +1,5 @@
 """Apply a blocking function to many items at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar, overload

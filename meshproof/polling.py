@@ -1,7 +1,5 @@
 """Poll until a condition holds or a timeout expires."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Collect the roles that a run needs, and verify them in every cluster before it creates anything."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache, partial
 from http import HTTPStatus

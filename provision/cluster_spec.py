@@ -1,7 +1,5 @@
 """The input of the bootstrap stage: SSH hosts, and the clusters to build from them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network

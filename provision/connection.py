@@ -1,7 +1,5 @@
 """Open a `meshproof.kube.cluster.Cluster` for provisioning, with its errors explained as `ProvisionError`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """User-facing provisioning errors with location, expected and observed values, cause and remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

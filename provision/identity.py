@@ -1,7 +1,5 @@
 """Identify the cluster behind each kubeconfig context: its UID, version, CNI, federation and node addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from http import HTTPStatus

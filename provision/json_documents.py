@@ -1,7 +1,5 @@
 """Parse concatenated JSON documents, such as the output of several commands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

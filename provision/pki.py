@@ -1,7 +1,5 @@
 """A CA that issues P-256 certificates as PEM files, and the SANs of CockroachDB node certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Name the Secret that holds the BGP password, and detect kernel support for TCP MD5 signatures."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from functools import cache

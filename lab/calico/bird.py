@@ -1,7 +1,5 @@
 """Send commands to BIRD's control socket."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ As in Calico, the IPPools of the node that receives a route determine its encaps
 every pool is sent unencapsulated, and the underlay drops it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Simulate Calico's CNI plugin: assign a pod IP from the node's IPAM blocks and create the veth pair."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping

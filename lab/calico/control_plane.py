@@ -3,8 +3,6 @@
 Names follow the Tigera operator. The lab has no operator pod, aggregated API server or APIServer resource.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, deployment, host_path

@@ -4,8 +4,6 @@ One loop computes the desired state of all nodes after each burst of events, and
 no periodic resync; only failures are retried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

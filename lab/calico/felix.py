@@ -1,7 +1,5 @@
 """Simulate Felix's dataplane: a node's IP-in-IP device and nftables table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network

@@ -1,7 +1,5 @@
 """Serve the HTTP readiness probes of Felix and Typha in a node's network namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

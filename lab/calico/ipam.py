@@ -3,8 +3,6 @@
 IPs are allocated from memory. Changes are written in batches, one update per block, and reapplied after a conflict.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Assemble and run the simulated Calico components of all clusters in the lab's agents process."""
 
-from __future__ import annotations
-
 import asyncio
 
 from meshproof.lab.calico.cni import CalicoPodNetwork

@@ -1,7 +1,5 @@
 """Simulate the Tigera operator's status reporting: derive TigeraStatus from the state of Calico's workloads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime

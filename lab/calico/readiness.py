@@ -3,8 +3,6 @@
 Every check raises NotReadyError until its condition holds.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from meshproof.lab.calico import bird

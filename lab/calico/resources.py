@@ -4,8 +4,6 @@ Raw `crd.projectcalico.org` objects carry no defaults, so the parsers apply thos
 raises `BadObjectError`, and watchers skip it as Calico's components do.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

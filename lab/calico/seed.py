@@ -3,8 +3,6 @@
 Names and fields follow the reference environment, tigera-solutions/calico-cockroachdb-service-federation.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 from string import ascii_lowercase
 from typing import Any

@@ -5,8 +5,6 @@ The grammar follows Calico's documentation: `all()`, `global()`, `has(k)`, `k ==
 have a separate parser, so that a bug in one cannot mask the same bug in the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, TypeAlias

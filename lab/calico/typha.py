@@ -9,8 +9,6 @@ Cached endpoints survive a lost connection. They are removed when the RemoteClus
 restarted Typha cannot list them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from base64 import b64decode

@@ -9,8 +9,6 @@
 - It expects its CiliumNode to have an InternalIP, a CiliumInternalIP and one pod CIDR.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

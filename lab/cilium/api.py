@@ -4,8 +4,6 @@ A request is one line of JSON, {"argv": ["cilium-dbg", "status", "-o", "json"]},
 {"code": 0, "out": "...", "err": ""}.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Merge local resources and remote cluster caches into an agent's ipcache, identity list and service list."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network
 

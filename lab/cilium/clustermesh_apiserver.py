@@ -1,7 +1,5 @@
 """Simulate clustermesh-apiserver: export a cluster's nodes, endpoints, identities and services to its etcd kvstore."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

@@ -1,7 +1,5 @@
 """Simulate Cilium's CNI plugin: assign a pod IP from the node's pod CIDR and create the veth pair."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Open a gRPC channel to etcd over mTLS from a given network namespace, and classify connection errors."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

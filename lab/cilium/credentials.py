@@ -1,7 +1,5 @@
 """Generate the Cluster Mesh certificates of a Cilium lab, all signed by one CA."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -5,8 +5,6 @@ Here two routing tables, consulted before the main table, replace those maps. A 
 `cilium_host` and is dropped, as in Cilium when there is no tunnel endpoint.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Mapping
 from contextlib import suppress

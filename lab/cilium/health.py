@@ -1,7 +1,5 @@
 """Simulate cilium-health: on request, probe the IP of every node with ICMP and HTTP (TCP 4240)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

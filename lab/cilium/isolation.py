@@ -3,8 +3,6 @@
 Peer selectors name their namespaces and clusters, because Cilium 1.19 and later defaults to the local cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Keys and values follow Cilium's kvstore schema, limited to what remote agents read.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Mapping

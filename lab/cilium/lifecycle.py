@@ -3,8 +3,6 @@
 An instance lasts as long as its container. It inherits kernel state, but no caches, from its predecessor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

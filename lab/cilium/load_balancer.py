@@ -4,8 +4,6 @@ Traffic to a ClusterIP is DNATed to a random endpoint. Traffic from outside the 
 return through the same node. Nodes differ only in the remote endpoints of global services.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Assemble and run the simulated Cilium components of all clusters in the lab's agents process."""
 
-from __future__ import annotations
-
 from meshproof.lab.cilium.agent import CiliumController
 from meshproof.lab.cilium.cni import CiliumPodNetwork
 from meshproof.lab.cilium.datapath import KernelDatapath

@@ -3,8 +3,6 @@
 A file is rewritten only when its Secret value changes, so a fault can break the configuration of a single node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Mapping, Sequence

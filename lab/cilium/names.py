@@ -3,8 +3,6 @@
 They are separate from `pki`, whose cryptography import takes 0.1 s.
 """
 
-from __future__ import annotations
-
 from meshproof.lab.topology import MESH_DOMAIN
 
 CA_SECRET = "cilium-ca"  # noqa: S105 - names of Secrets, not their contents

@@ -3,8 +3,6 @@
 The lab creates the CiliumNodes with their pod CIDRs, so nothing is allocated here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network
 

@@ -1,7 +1,5 @@
 """Generate the shared Cluster Mesh CA and the etcd certificates of each cluster, and build their Secrets."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Every check raises NotReadyError until its condition holds.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from typing import Any

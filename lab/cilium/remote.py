@@ -4,8 +4,6 @@ The cache survives a kvstore outage, so traffic to known pods continues. After a
 sync canaries exist, so that a newly started, empty kvstore is not mistaken for a cluster without nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping

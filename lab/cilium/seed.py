@@ -3,8 +3,6 @@
 Names and fields follow the Cilium Helm chart with Cluster Mesh enabled. `meshproof.lab.cilium.pki` builds the Secrets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any

@@ -3,8 +3,6 @@
 Each file is named after its cluster. Only the few YAML keys that Cilium uses are supported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath

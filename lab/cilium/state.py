@@ -1,7 +1,5 @@
 """Define the snapshot of a Cilium agent's state that `meshproof.lab.cilium.dbg` renders."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network

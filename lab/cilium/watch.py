@@ -1,7 +1,5 @@
 """Watch and cache the Kubernetes resources that Cilium uses in one cluster."""
 
-from __future__ import annotations
-
 from meshproof.lab.kube.client import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,

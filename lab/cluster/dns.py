@@ -1,7 +1,5 @@
 """The CoreDNS configuration of a lab cluster, and the Service through which other clusters reach it."""
 
-from __future__ import annotations
-
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.topology import LabRegion, LabTopology

@@ -3,8 +3,6 @@
 Like a BPF map, a node's entries persist while its Cilium agent is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Builders for the Kubernetes objects that lab clusters start with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

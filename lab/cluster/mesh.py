@@ -1,7 +1,5 @@
 """The interface that a simulated CNI implements for the agents process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import IPv4Address
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Build the RBAC roles and bindings of the lab's stand-ins."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof.lab.kube.objects import KubeObject

@@ -4,8 +4,6 @@ Runs inside the lab, at start-up or as `python -m meshproof.lab.cluster.readines
 Checks must be cheap because they compete with start-up for CPU.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import struct

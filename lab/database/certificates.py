@@ -4,8 +4,6 @@ All regions trust one CA, whose key stays in the lab's directory. Patroni's DCS 
 certificate grants no access to it.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Manifests for Patroni's distributed configuration store (DCS): etcd with one member per region."""
 
-from __future__ import annotations
-
 from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, stateful_set, volume_claim
 from meshproof.lab.database.certificates import DCS_NAME, DCS_NODE_SECRET
 from meshproof.lab.database.standin import ETCD_IMAGE, UID

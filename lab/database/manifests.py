@@ -4,8 +4,6 @@ Modelled on `cloud/kubernetes/multiregion` in cockroachdb/cockroach. Unless the 
 `pause` and serve only as targets for DNS, routing and policy checks.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

@@ -1,7 +1,5 @@
 """Generate the Patroni configuration for one member of the lab's PostgreSQL cluster."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

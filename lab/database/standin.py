@@ -1,7 +1,5 @@
 """The images and entrypoint of the CockroachDB stand-in: PostgreSQL with Patroni and etcd."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path, PurePosixPath
 

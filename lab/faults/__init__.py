@@ -4,8 +4,6 @@ Modules are discovered. Each has a function `faults(lab)` that derives its fault
 two or more nodes each. In an area, `calico` and `cilium` apply to one CNI, and every other module to both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Administrative access to a running lab for fault injection: command execution and the Kubernetes API."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Sequence
 from datetime import timedelta

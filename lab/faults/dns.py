@@ -1,7 +1,5 @@
 """Cluster DNS faults (NET-DNS): Corefiles, upstream servers, lost responses and database pod records."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 An id that a profile does not check has no effect there.
 """
 
-from __future__ import annotations
-
 
 def ids(area: str, *numbers: int) -> frozenset[str]:
     """Return requirement ids of one area: `ids("NET-POD", 2, 12)` are NET-POD-002 and NET-POD-012."""

@@ -1,7 +1,5 @@
 """Faults in the flows that the lab declares (NET-FLOW). No other check probes the upstream resolver over TCP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.calico.policy.engine import TABLE as CALICO_TABLE

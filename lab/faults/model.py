@@ -4,8 +4,6 @@ Each fault names the requirement that it must violate and those that may fail as
 requirement is a false alarm. See docs/internals/fault-injection.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

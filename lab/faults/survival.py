@@ -1,7 +1,5 @@
 """Database faults that appear only during an outage (DB-SURV): failover, split brain, RTO and RPO."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Database TLS faults (SEC-TLS): certificates, private keys and client authentication."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from typing import Any, cast

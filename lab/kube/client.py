@@ -4,8 +4,6 @@ Objects are plain JSON dictionaries: the lab's components own what they read, an
 round trip.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

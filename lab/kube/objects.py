@@ -1,7 +1,5 @@
 """The shape, paths and timestamps of API objects. Separate from the client, which takes 0.2 s to import."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Create the CAs, static tokens and kubeconfigs of the lab's clusters, which exist before the clusters do."""
 
-from __future__ import annotations
-
 import base64
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Reading a cluster's API as its administrator, without the price of importing a client library."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

@@ -3,8 +3,6 @@
 Nodes cannot reach a registry. A component comes from the user's image directory, as a Helm chart and image archives.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ Usage: `python -m meshproof.lab.kubeadm.agents FOLDER FD...`, with one listener 
 Connections are relayed from the administrator's address through the internet gateway and security group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """PID 1 of a lab: build the fabric, boot the nodes, install Kubernetes and apply the workloads."""
 
-from __future__ import annotations
-
 import os
 import sys
 from functools import partial

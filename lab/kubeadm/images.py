@@ -4,8 +4,6 @@ Every built-in image is the nodes' root file system with its own entrypoint. A n
 snapshot of a placeholder layer, so nothing is unpacked and all nodes share one page cache.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

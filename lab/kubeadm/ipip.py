@@ -6,8 +6,6 @@ The relay sends real IP-in-IP through a raw socket, so routes, filters and captu
 Unlike it, the relay uses only the first next hop of a route, and does not report a lower path MTU to the sender.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

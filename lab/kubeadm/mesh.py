@@ -4,8 +4,6 @@ Their DaemonSet installs a CNI plugin, which containerd calls as it would any ot
 command-line tools run in the pods. The agents run in one process outside the nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Prepare the disks, SSH keys and boot commands of kubeadm lab nodes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import uuid

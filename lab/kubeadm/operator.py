@@ -3,8 +3,6 @@
 A PodTemplate takes the place of the CockroachDB operator's CrdbNode, and `pod_controller` that of the operator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 

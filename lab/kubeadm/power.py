@@ -1,7 +1,5 @@
 """Power kubeadm lab nodes off and on, through the marker file that machine.sh watches."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Check that a kubeadm lab node is ready; implements `profiles.MeshReadiness`."""
 
-from __future__ import annotations
-
 import socket
 
 from meshproof.lab.cluster.readiness import NotReadyError

@@ -1,7 +1,5 @@
 """Relay TCP connections from the sockets on the host's loopback to the API servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -3,8 +3,6 @@
 A NetworkPolicy selects only local pods by label, and a remote pod CIDR would admit every pod in it (NET-POL-011).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 `python -m meshproof.lab.kubeadm.rootfs` builds it ahead of time and prints its path.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Native routing: pod and service CIDRs in the route tables of the VPC routers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 

@@ -3,8 +3,6 @@
 In a lab started with `--until`, run `python -m meshproof.lab.kubeadm.workloads FOLDER`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from functools import partial

@@ -7,8 +7,6 @@ Security groups are stateful, but many kernels lack bridge conntrack, so dynamic
 packets. The gateway's 1:1 NAT does use conntrack: recent kernels forbid `ip daddr set` in user namespaces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 

@@ -1,7 +1,5 @@
 """Derive cloud network facts (VPCs, routes, peerings, security groups) from the live state of the lab's routers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -4,8 +4,6 @@ A VPC is a network namespace with a bridge for its nodes, and veth links to its 
 named after its remote end, and its alias is the cloud's name for that instance, peering or gateway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface

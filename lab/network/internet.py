@@ -1,7 +1,5 @@
 """The lab's egress target: a TCP server outside all regions that replies with the client's source address."""
 
-from __future__ import annotations
-
 import socket
 import socketserver
 

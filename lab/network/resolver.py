@@ -4,8 +4,6 @@
 all other names.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

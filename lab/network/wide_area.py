@@ -6,8 +6,6 @@ Like a cloud's backbone, it hashes each flow onto one of several paths of differ
 packets on a path. It sees only outer headers, so all IP-in-IP packets from one node to another take the same path.
 """
 
-from __future__ import annotations
-
 import fcntl
 import heapq
 import os

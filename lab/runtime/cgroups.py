@@ -3,8 +3,6 @@
 Host settings that the nodes need are changed only if necessary, and restored when the last lab has ended.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

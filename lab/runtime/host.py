@@ -4,8 +4,6 @@
 library, so that .ci/setup.sh can run it first.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import shlex

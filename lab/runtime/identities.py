@@ -3,8 +3,6 @@
 Separate from the PKI module, which takes 0.1 s to import.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Configure a network namespace: links, addresses and routes with pyroute2, and rules with `nft`. All calls block."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Run a command in a lab network namespace, with the mounts that a login on that node would have."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof.lab.runtime import netns

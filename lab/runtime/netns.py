@@ -4,8 +4,6 @@ setns(2) affects only the calling thread. A socket stays in the namespace in whi
 open it inside and use it outside.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

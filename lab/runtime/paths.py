@@ -1,7 +1,5 @@
 """Paths of a lab's files on the host and inside its container."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from pathlib import Path

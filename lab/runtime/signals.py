@@ -4,8 +4,6 @@ Usage, inside the lab: `python -m meshproof.lab.runtime.signals STOP|CONT PREFIX
 which have the form "REGION.NAMESPACE.POD". Pause processes are not signalled.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

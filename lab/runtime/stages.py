@@ -1,7 +1,5 @@
 """Record and read a lab's start-up stages in an append-only JSON Lines file."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import asdict, dataclass

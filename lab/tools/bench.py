@@ -7,8 +7,6 @@ Budgets are reported but not asserted, because results depend on host load. See 
 Exit code: 0 if everything requested was measured, 1 otherwise, 4 for a usage error.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Export the baseline commit, and run and time commands in it or in the working tree."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,8 +3,6 @@
 Unlike netem, it needs no kernel module. It delays the handshake and the data, but does not model congestion control.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import threading

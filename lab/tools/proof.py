@@ -3,8 +3,6 @@
 Both files are rewritten after every trial, so that an interrupted run can be resumed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace

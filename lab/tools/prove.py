@@ -8,8 +8,6 @@ Exit code: 0 if all faults were killed without a false alarm and the root cause 
 otherwise; 4 for an unknown fault, an unsuitable lab or unreadable results; 130 if interrupted.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

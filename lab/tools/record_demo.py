@@ -3,8 +3,6 @@
 python -m meshproof.lab.tools.record_demo
 """
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

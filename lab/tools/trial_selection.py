@@ -5,8 +5,6 @@ The affected requirements are written to the run's directory, so that the proof 
     pytest -p meshproof.lab.tools.trial_selection --disruptive-of NET-ROUTE-021 --without NET-POL suites/
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

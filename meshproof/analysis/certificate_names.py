@@ -1,7 +1,5 @@
 """The names that a database node's certificate must have, and how a name is matched."""
 
-from __future__ import annotations
-
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import Certificate
 from meshproof.model.plan import Plan

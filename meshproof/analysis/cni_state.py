@@ -1,7 +1,5 @@
 """Interpret the state of CNI agents, their datastores and multi-cluster Services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshproof.model.facts import Federation, RemoteCluster

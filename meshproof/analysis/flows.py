@@ -1,7 +1,5 @@
 """Evaluate the declared flows in every region, and find the layer in which an open flow fails."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from enum import Enum

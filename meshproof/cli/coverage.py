@@ -4,8 +4,6 @@ Capabilities decide most skips, but checks also skip by the plan. So that those 
 called with the real plan and placeholders for all other fixtures: a check that uses a placeholder would be run.
 """
 
-from __future__ import annotations
-
 import inspect
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 `prefetch` normally holds the locks from the start. A family that it did not foresee is gathered on first use.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterable
 from concurrent.futures import CancelledError

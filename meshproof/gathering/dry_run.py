@@ -1,7 +1,5 @@
 """Submit every kind of pod that a run creates to a cluster's admission control, without storing any."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Gather the families that a run needs concurrently, from its start, so that checks only wait for their facts."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable

@@ -1,7 +1,5 @@
 """Recordings: `--record` saves the facts of a run, and `--replay` uses them as its source."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The interface that a live environment and a recording share as sources of facts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Protocol
 

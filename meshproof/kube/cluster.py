@@ -1,7 +1,5 @@
 """The Kubernetes API client: objects as plain JSON, container logs, watch and exec, with retries and deadlines."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

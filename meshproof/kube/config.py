@@ -4,8 +4,6 @@ See https://kubernetes.io/docs/reference/config-api/kubeconfig.v1/.
 Errors name the setting and never quote the file: the line that does not parse may hold a token.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 from collections import Counter

@@ -5,8 +5,6 @@ It renews neither token files nor certificates.
 See https://kubernetes.io/docs/reference/access-authn-authz/authentication/.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Find the database's pods and their database container by selector and references. Read-only."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.analysis.formation.members import has_ordinal

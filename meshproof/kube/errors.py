@@ -1,7 +1,5 @@
 """Errors in accessing a cluster. None of them is evidence about the network under test."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from http import HTTPStatus
 

@@ -1,7 +1,5 @@
 """Run commands in pods over `pods/exec`, with the WebSocket subprotocols v4 and v5 of channel.k8s.io."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Run concurrent requests over one exec stream. probes/agent/multiplexer.py is the other end."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

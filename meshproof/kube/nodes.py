@@ -1,7 +1,5 @@
 """Select the nodes that a run verifies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Apply the `probes` section to the pods that meshproof creates, and explain why a cluster refuses one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

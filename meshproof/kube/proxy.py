@@ -1,7 +1,5 @@
 """Choose the proxy for an API server by kubectl's rules, which are Go's and differ from those of Python's libraries."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

@@ -4,8 +4,6 @@ Two kinds are recognised: values that this process has loaded (`register`), and 
 around them. Facts pass through here too, so a pattern must never match a label, a selector or the name of a Secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

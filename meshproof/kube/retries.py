@@ -1,7 +1,5 @@
 """The timeout and the retries of every API and exec request."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Memoize values that several checks derive from the same immutable facts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast

@@ -1,7 +1,5 @@
 """IP utilities: address parsing, longest-prefix match and CIDR overlap detection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Address
 from typing import Any, Generic, TypeAlias, TypeVar

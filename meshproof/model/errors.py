@@ -1,7 +1,5 @@
 """Exceptions that end a check as violated or inconclusive."""
 
-from __future__ import annotations
-
 from meshproof.model.verdict import GapReason
 
 

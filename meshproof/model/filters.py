@@ -1,7 +1,5 @@
 """Limit verdicts to the region or node that the command line selects."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from meshproof.model.subjects import Place, locate

@@ -1,7 +1,5 @@
 """Serializable description of a running environment: its clusters, access details and capabilities."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum

@@ -1,7 +1,5 @@
 """Format and group nodes, lists and quantities for concise findings."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Container, Hashable, Iterable

@@ -1,7 +1,5 @@
 """The layers of the stack, by which root cause analysis orders violations."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -3,8 +3,6 @@
 The text has a bounded length and does not depend on the order of the facts. None and "" are left out.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from ipaddress import IPv4Address, IPv4Network

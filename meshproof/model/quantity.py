@@ -1,7 +1,5 @@
 """Kubernetes resource quantities such as "2", "500m", "1.5Gi" and "3e9", and the requests of pods."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from fractions import Fraction

@@ -5,8 +5,6 @@ next few nodes of every region, in both directions. Every node is thus a source 
 regions: a fault of a node or a region is always probed, but a fault of a single node pair only by chance.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Exact binomial tests and percentiles, for verdicts that rest on samples."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil, exp, lgamma, log, log1p
 

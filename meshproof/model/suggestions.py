@@ -1,7 +1,5 @@
 """Suggest corrections for misspelled names in error messages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from difflib import get_close_matches

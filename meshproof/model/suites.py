@@ -1,7 +1,5 @@
 """The folders that hold requirements and checks: the built-in suites, and those that `--suite` adds."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Value types of the environment file (CIDRs, durations, ports, quantities), with actionable errors."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import date, timedelta

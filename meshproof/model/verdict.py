@@ -1,7 +1,5 @@
 """The result of verifying a requirement, and the rules that derive it from violations and missing facts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum

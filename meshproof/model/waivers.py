@@ -1,7 +1,5 @@
 """Apply the waivers of the environment file to verdicts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Aggregate the results of the checks into one verdict per requirement, and link violations to their causes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Build the content of compliance.json from the results of a run."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import platform

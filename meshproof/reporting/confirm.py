@@ -1,7 +1,5 @@
 """Fill in the catalogue's read-only commands that confirm a violation (docs/internals/catalogue.md)."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Load a run's facts and build the root cause and contradiction sections of its reports."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """Compare run folders, and choose the baseline of a new run (docs/reference/drift.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The gate: whether a run passes, given its verdicts, the scope and the waivers (docs/reference/gate.md). No I/O."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, replace
 from datetime import date
 

@@ -1,7 +1,5 @@
 """The header that all reports share: what was verified, by whom and with which scope."""
 
-from __future__ import annotations
-
 from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.formatting import format_megabytes
 from meshproof.reporting.model import Compliance, EnvironmentInfo, GateInfo

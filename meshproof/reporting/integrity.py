@@ -1,7 +1,5 @@
 """SHA256SUMS of a run folder, in the format of sha256sum(1), and its signature by `ssh-keygen -Y`."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

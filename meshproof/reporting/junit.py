@@ -1,7 +1,5 @@
 """Render junit.xml: one test case per requirement, with its area as the class name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from xml.etree.ElementTree import Element, SubElement, indent, tostring

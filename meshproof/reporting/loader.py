@@ -1,7 +1,5 @@
 """Read and validate the folder of a finished run."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from functools import cached_property

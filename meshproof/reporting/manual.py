@@ -1,7 +1,5 @@
 """Render a requirement as Markdown, for the manual and for `meshproof explain`."""
 
-from __future__ import annotations
-
 from meshproof.model.catalogue import Requirement
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY
 

@@ -1,7 +1,5 @@
 """Render compliance.md and summary.md from their templates."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The results of a run as Prometheus gauges (docs/reference/metrics.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from http.client import HTTPException
 

@@ -1,7 +1,5 @@
 """The content of compliance.json, from which every other report is rendered. `make schema` publishes its schema."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable

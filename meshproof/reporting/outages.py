@@ -1,7 +1,5 @@
 """Report an outage as an SVG timeline, CSV tables and an entry in compliance.json."""
 
-from __future__ import annotations
-
 import csv
 import io
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """The serializable result of a check, which xdist workers send to the controller."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshproof.model.layer import Layer

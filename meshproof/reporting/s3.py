@@ -1,7 +1,5 @@
 """Upload a run folder to S3. Requires only `s3:PutObject`."""
 
-from __future__ import annotations
-
 import mimetypes
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Map verdicts to the test statuses that JUnit and Allure share (docs/reference/reports.md)."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from meshproof.model.verdict import Outcome

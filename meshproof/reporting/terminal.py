@@ -1,7 +1,5 @@
 """Terminal output: the summary of a run, and the failure message of a check."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Render the reports of a run and write them together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Evidence files of a check, with the checksums by which reports refer to them."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The facts/ folder of a run or recording: one JSON file per family of facts, and one per outage."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import TypeVar

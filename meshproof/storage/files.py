@@ -1,7 +1,5 @@
 """Atomic file writes with credentials redacted. A path that ends in .gz is compressed with gzip."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import json

@@ -4,8 +4,6 @@ A writer holds the turnstile lock while it waits for readers to finish, so that 
 releases the locks of a process that dies.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

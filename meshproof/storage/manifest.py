@@ -1,7 +1,5 @@
 """The manifest of a recording: which run gathered it, and the SHA-256 digests of its plan and facts."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The identity of a run and the layout of its folder."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """The checks selected for a run. Each process that collects writes them to selection/ before any check starts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

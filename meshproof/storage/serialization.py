@@ -1,7 +1,5 @@
 """Conversion between dataclasses and JSON, for data that crosses processes or outlives a run."""
 
-from __future__ import annotations
-
 from typing import TypeVar, cast
 
 from meshproof.model.section import adapter

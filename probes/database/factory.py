@@ -1,7 +1,5 @@
 """Select the adapter for the environment's database engine."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Send verified HTTPS requests from inside a region."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

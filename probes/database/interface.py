@@ -4,8 +4,6 @@ An adapter converts its engine's SQL and HTTP responses to facts. A region's ses
 they are subject to that region's network, unless `database.access.addresses` applies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta

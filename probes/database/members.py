@@ -1,7 +1,5 @@
 """Track the names of the database's pods, which can change when an operator replaces them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ An expired deadline closes the socket and never sends a cancel request: PostgreS
 synchronous replication was cancelled as successful, although it may not be replicated.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping

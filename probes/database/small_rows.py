@@ -1,7 +1,5 @@
 """Commit a row in each region and immediately read it in all others (DB-FORM-011)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Name the temporary SQL databases, so that a run never drops a user's database or that of a concurrent run."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import time

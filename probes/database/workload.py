@@ -4,8 +4,6 @@ The ledger allows duplicates so that an operation applied twice is detectable. E
 which is atomic at any isolation level.
 """
 
-from __future__ import annotations
-
 from typing import Any, TypeAlias
 
 from meshproof.model.facts.operation import OperationType

@@ -1,7 +1,5 @@
 """Declare the fact families whose source depends on the CNI or the cloud. Their types are the same for all."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TypeVar

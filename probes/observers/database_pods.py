@@ -1,7 +1,5 @@
 """List the database's pods with the addresses and mount paths that probes need."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 

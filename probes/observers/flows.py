@@ -3,8 +3,6 @@
 Real pods send if `probes.workload_access` allows that, and otherwise look-alikes: test pods with the role's labels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """List the nodes, pods and Services of every cluster through the Kubernetes API."""
 
-from __future__ import annotations
-
 import socket
 from datetime import datetime
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Observers for `cni.kind: native`. There is no CNI agent to query: facts come from Node objects and the kernels."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

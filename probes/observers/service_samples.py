@@ -1,7 +1,5 @@
 """Repeat requests to a Service or a replica from many source ports, because each flow takes only one backend."""
 
-from __future__ import annotations
-
 import secrets
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence

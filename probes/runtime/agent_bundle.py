@@ -1,7 +1,5 @@
 """Package the probe agent, so that a pod imports its modules from memory, without installation."""
 
-from __future__ import annotations
-
 import marshal
 import re
 import zlib

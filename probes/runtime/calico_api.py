@@ -1,7 +1,5 @@
 """Find Calico's API group, resources and calico-node pods in a cluster."""
 
-from __future__ import annotations
-
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES

@@ -1,7 +1,5 @@
 """Find the namespace in which Cilium is installed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from http import HTTPStatus
 

@@ -1,7 +1,5 @@
 """Estimate the offset between two clocks from timestamp exchanges."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

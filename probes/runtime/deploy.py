@@ -4,8 +4,6 @@ Every pod has the labels `meshproof/owned=true` and `meshproof/run`, and the ann
 exit when they expire, and the next run deletes them. Pods without the ownership label are never deleted.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Container, Iterable, Sequence

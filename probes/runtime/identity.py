@@ -1,7 +1,5 @@
 """Identify the clusters of a run and its user, for the header of the reports."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from meshproof.kube.cluster import Cluster

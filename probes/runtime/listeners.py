@@ -1,7 +1,5 @@
 """Start temporary TCP, UDP and SCTP listeners in a probe pod that record the probes they receive."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Hold the Kubernetes clients of all regions and run tasks against them concurrently."""
 
-from __future__ import annotations
-
 import math
 import resource
 import threading

@@ -1,7 +1,5 @@
 """The temporary probe namespace: the first run that needs it creates it, and the last one to finish deletes it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from http import HTTPStatus
 

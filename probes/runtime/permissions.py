@@ -1,7 +1,5 @@
 """Kubernetes API permissions: their types, and those for probe pods and outages. Observers declare their own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

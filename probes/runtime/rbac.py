@@ -1,7 +1,5 @@
 """Build and apply the Kubernetes objects that grant and restrict the roles of `permissions`."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

@@ -6,8 +6,6 @@ resolve it allows no disruption at all. So a pod is not created where anything w
 that counts: global (Cilium) and federated (Calico) Services get their backends from a Service in that namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus

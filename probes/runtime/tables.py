@@ -5,8 +5,6 @@ carry the boundaries, and the digests of the buckets that several nodes have. A 
 a bucket, and the rows of any other. Nothing is sampled or guessed, and small tables are sent as they are.
 """
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from bisect import bisect

@@ -3,8 +3,6 @@
 A vantage point is reached through a command prefix: `nsenter` in the lab, `ssh` elsewhere, none for the runner.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Find the real pods of the policy roles, and the namespace in which probe pods act as database clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshproof.kube.cluster import Cluster, KubeObject

@@ -1,7 +1,5 @@
 """Install Calico with IP-in-IP, one ASN per cluster, and eBGP between the clusters' route reflectors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 

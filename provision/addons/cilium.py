@@ -1,7 +1,5 @@
 """Install Cilium with Cluster Mesh. Node addresses and the CA are known in advance, so one Helm release suffices."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from meshproof.model.plan import RegionPlan, mesh_name

@@ -1,7 +1,5 @@
 """Run kubectl and Helm against one cluster, with a provisioning step's log and deadline."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence

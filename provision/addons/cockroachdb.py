@@ -1,7 +1,5 @@
 """Install CockroachDB with Helm: one StatefulSet per region, a shared CA, and a single `cockroach init`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

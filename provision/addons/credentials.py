@@ -1,7 +1,5 @@
 """Generate the CAs, certificates and BGP password once (mode 0600), and reuse them when `up` resumes."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from collections.abc import Callable

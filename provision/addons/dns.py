@@ -1,7 +1,5 @@
 """CoreDNS stub zones: each cluster forwards the database namespaces of the others to their DNS."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

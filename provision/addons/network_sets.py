@@ -4,8 +4,6 @@ A set with a whole pod CIDR would open the database to every remote pod (NET-POL
 keeps a set of pod addresses for each remote region and role.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Generate the database's network policy, which allows only DNS and the flows of the `policy` section."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Select the add-ons of an environment and install them in order. See docs/reference/addons.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Install a default StorageClass, which kubeadm lacks. Node-local volumes suffice: CockroachDB replicates its data."""
 
-from __future__ import annotations
-
 from meshproof.provision.addons.cluster import AddonCluster
 
 MANIFEST = "https://raw.githubusercontent.com/rancher/local-path-provisioner/v0.0.37/deploy/local-path-storage.yaml"

@@ -1,7 +1,5 @@
 """Build a k3s cluster with embedded etcd and without flannel."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

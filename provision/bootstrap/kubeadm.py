@@ -1,7 +1,5 @@
 """Run `kubeadm init` and `kubeadm join` with kubeadm.k8s.io/v1beta4 configuration (Kubernetes 1.31 and later)."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import secrets

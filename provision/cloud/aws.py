@@ -1,7 +1,5 @@
 """Read VPCs, routes, gateways, peerings, security groups and instances from AWS."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Convert EC2 Describe responses (API version 2016-11-15) to VPC facts. IPv6 is ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Calls to the Azure CLI from a provisioning step. `az` itself retries throttled requests and polls operations."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Read VNets, NSGs, NICs, public IPs and route tables with the Azure CLI and the user's existing login."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Mapping

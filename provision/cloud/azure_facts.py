@@ -4,8 +4,6 @@ Azure's effective-routes API is slow and needs a running VM, so routes are compu
 routes, overridden by user-defined routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

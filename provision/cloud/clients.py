@@ -1,7 +1,5 @@
 """Query AWS or Azure for the VPC facts of the planned regions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof.model.facts import CloudNetworks

@@ -4,8 +4,6 @@ The SDK's own retries are off. Most Create calls take no idempotency token, so r
 creates a second resource (Amazon EC2 Developer Guide, "Ensuring idempotency in Amazon EC2 API requests").
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Mapping

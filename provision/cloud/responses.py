@@ -1,7 +1,5 @@
 """Match VPCs to planned regions and resolve security group references to CIDRs, for both AWS and Azure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Cross-field validation of the environment file, and checks of the kubeconfigs and key files that it references."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Cross-field validation of the environment file's `cni` section."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Encryption

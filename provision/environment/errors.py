@@ -1,7 +1,5 @@
 """Report validation errors of the environment file with file, line, field, value and expected value."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, is_dataclass
 from itertools import pairwise

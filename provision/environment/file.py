@@ -1,7 +1,5 @@
 """Load and validate an environment file, and the file that its `underlay.cloud_facts` names."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Validate `scope` and `waivers` against the requirement catalogue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.model.catalogue import ALL, EXPECTED_KEYS, load_catalogue

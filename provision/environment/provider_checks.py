@@ -1,7 +1,5 @@
 """Validate the settings of the aws, azure and ssh providers before any billable resource is created."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 

@@ -1,7 +1,5 @@
 """Generate the JSON schema of the environment file, for completion and validation in editors (`make schema`)."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from pathlib import Path

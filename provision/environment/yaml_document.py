@@ -1,7 +1,5 @@
 """Parse YAML with line numbers, rejecting duplicate keys and embedded secrets."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A rough cost estimate from approximate US East on-demand Linux prices, in USD. No pricing API is called."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from meshproof.provision.environment.sections.provider import CloudSettings

@@ -1,7 +1,5 @@
 """Use existing SSH hosts. `up` claims them with a marker file; `down` removes Kubernetes from claimed hosts only."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Local state of a provisioned environment: the run's id, keys, kubeconfigs and logs. `down` works without it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator, Mapping, Sequence

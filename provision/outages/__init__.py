@@ -4,8 +4,6 @@ Each outage is written to a journal before it is injected. The next run, or `mes
 dead process left there. Where the provider supports it, a timer in the environment also ends the outage.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol

@@ -3,8 +3,6 @@
 Network ACLs are stateless, so unlike security groups they also cut established connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ An NSG rule would leave established connections alone, and so would `allowVirtua
 the VirtualNetwork service tag matches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar

@@ -1,7 +1,5 @@
 """Helpers for outages through the AWS and Azure APIs. These have no timer: only the journal ends them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from ipaddress import IPv4Address

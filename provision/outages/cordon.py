@@ -1,7 +1,5 @@
 """Cordon a node temporarily, with a journal entry that uncordons it after a crash."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

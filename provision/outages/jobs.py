@@ -1,7 +1,5 @@
 """Jobs that end an outage without the runner, and that Kubernetes deletes when they finish."""
 
-from __future__ import annotations
-
 import secrets
 from datetime import timedelta
 

@@ -3,8 +3,6 @@
 Each environment has one JSON file (mode 0600): in its state directory, or under `outages/` if it is attached.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

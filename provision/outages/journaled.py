@@ -1,7 +1,5 @@
 """Run an outage for any provider: journal its rollback, inject it, and heal it on errors and signals."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence

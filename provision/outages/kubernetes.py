@@ -1,7 +1,5 @@
 """Inject outages through the Kubernetes API: kill or delete pods, scale to zero, or partition a region."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial

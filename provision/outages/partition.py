@@ -5,8 +5,6 @@ the pods, the kubelets and the API server are all gone. The rules are loaded by 
 so that all nodes are cut at once and a restarted container never cuts its node again.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Select the target pods of an outage, delete them, and watch until they have terminated."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Delete the probe pods of a run that was killed. Its Services and policies are garbage-collected with them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

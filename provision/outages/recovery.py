@@ -3,8 +3,6 @@
 Each is a frozen dataclass with JSON-compatible fields, which must not contain secrets.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from importlib import import_module
 from typing import Any, ClassVar, Protocol, cast

@@ -1,7 +1,5 @@
 """Scale Deployments and StatefulSets to zero and restore their replica counts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Select the mesh control plane pods that a routing outage restarts."""
 
-from __future__ import annotations
-
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import BgpTopology, Cni, RegionPlan

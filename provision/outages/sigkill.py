@@ -4,8 +4,6 @@ Deleting a pod sends SIGTERM first. Since Kubernetes 1.22, even a force-deleted 
 (kubernetes#120449). CockroachDB would transfer its leases in that time, and failover would go untested.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Verify the addressing plan: VPC, node, pod and service CIDRs, IPAM blocks and nodes (NET-ADDR)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from ipaddress import IPv4Network

@@ -3,8 +3,6 @@
 The datastore is what remote clusters read: the Cluster Mesh kvstore (Cilium) or the API server (Calico federation).
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 

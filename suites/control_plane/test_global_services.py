@@ -1,7 +1,5 @@
 """Verify the backends and load balancing of global (Cilium) and federated (Calico) Services (MESH-CP-018)."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Sequence

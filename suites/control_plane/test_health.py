@@ -1,7 +1,5 @@
 """Verify the CNI's components, datapaths, versions and node-to-node sessions, and that no other CNI runs (MESH-CP)."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Mesh control plane: traffic during, and convergence after, an outage of Typha or clustermesh-apiserver."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import timedelta

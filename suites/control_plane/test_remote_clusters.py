@@ -1,7 +1,5 @@
 """Verify each cluster's configuration for, and connections to, remote datastores (MESH-CP)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement

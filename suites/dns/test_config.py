@@ -1,7 +1,5 @@
 """Verify the DNS configuration that forwards zones between clusters (NET-DNS)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter

@@ -1,7 +1,5 @@
 """DNS: name resolution while DNS servers and database pods are restarted or unavailable."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from meshproof import Plan, Verdict, requirement

@@ -1,7 +1,5 @@
 """Verify the DNS responses that pods in each cluster receive for local and remote names (NET-DNS)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Verify the connections that the environment file declares under `flows`."""
 
-from __future__ import annotations
-
 from meshproof import requirement
 from meshproof.analysis.flows import FlowEvaluator, FlowVerdict
 from meshproof.model.facts import Policies

@@ -1,7 +1,5 @@
 """Check SQL access from every region."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from meshproof import Finding, ObjectRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement

@@ -1,7 +1,5 @@
 """Verify the --join list and --cluster-name of every `cockroach start` command (DB-FORM-007)."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping

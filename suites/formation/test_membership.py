@@ -1,7 +1,5 @@
 """Check the database's membership, start flags, inter-node connections and clocks."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import replace
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Check that replica placement tolerates the loss of a region."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, not_applicable, requirement

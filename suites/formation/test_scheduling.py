@@ -1,7 +1,5 @@
 """Verify the database pods' readiness, anti-affinity, node capacity and disruption budgets (DB-FORM)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Verify that all database nodes run the same version from the same pinned image (DB-FORM-009)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

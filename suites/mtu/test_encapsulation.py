@@ -1,7 +1,5 @@
 """Check tunnel encapsulation and encryption with packet captures and crafted packets."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Verify pod MTUs against the path MTU (PMTU), bulk transfers and consistent tunnel settings (NET-MTU)."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass

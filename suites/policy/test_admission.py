@@ -1,7 +1,5 @@
 """Verify that the API server accepts each policy without pruning fields (NET-POL-022)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from meshproof import Finding, ObjectRef, Verdict, conclude, gap_findings, requirement

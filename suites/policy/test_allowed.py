@@ -1,7 +1,5 @@
 """Verify that network policy allows the declared connections (NET-POL-005, 009, 012)."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 
 from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, requirement

@@ -1,7 +1,5 @@
 """Verify that each cluster has a policy that selects its database pods (NET-POL-014)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Network policy denies undeclared traffic, including bypass attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import replace
 

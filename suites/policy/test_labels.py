@@ -1,7 +1,5 @@
 """Verify the labels by which policies select database pods (NET-POL-002)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from meshproof import PodRef, RegionRef, requirement

@@ -1,7 +1,5 @@
 """Verify baseline connectivity and policy propagation to relabelled or recreated pods (NET-POL-001, 015)."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, not_tested, requirement

@@ -1,7 +1,5 @@
 """Verify that each cluster's policy engine can identify remote database pods (NET-POL-016)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

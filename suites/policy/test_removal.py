@@ -1,7 +1,5 @@
 """Deleting a NetworkPolicy restores connectivity."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Verify that policy selectors are satisfiable and match an endpoint (NET-POL-003, 004)."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ A selector that names no cluster selects the local one from Cilium 1.19, and eve
 namespace selects that of its policy, or every namespace if the policy is clusterwide.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

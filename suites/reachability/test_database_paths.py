@@ -1,7 +1,5 @@
 """Verify the paths to the database's own pods and ports (NET-POD-022, NET-POD-023)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

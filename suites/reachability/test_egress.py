@@ -1,7 +1,5 @@
 """Verify pod egress to the internet and its SNAT (NET-POD-009)."""
 
-from __future__ import annotations
-
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (

@@ -1,7 +1,5 @@
 """Verify idle connections and the nodes' connection tracking (NET-POD-020, NET-POD-021)."""
 
-from __future__ import annotations
-
 from meshproof import Finding, NodeRef, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.reachability.localization import localize_connections
 from meshproof.analysis.reachability.node_pairs import path_layer, unanswered

@@ -1,7 +1,5 @@
 """Verify packet loss between pods, at random and on single ECMP paths (NET-POD-015)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime

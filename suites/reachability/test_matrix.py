@@ -1,7 +1,5 @@
 """Pod-to-pod reachability: connectivity, source addresses and hop counts."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Verify pod latency, jitter and throughput against the node-to-node baseline, the budgets and other node pairs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta

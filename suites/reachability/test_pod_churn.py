@@ -1,7 +1,5 @@
 """Pod-to-pod reachability: convergence after pod creation, deletion and IP reuse."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Verify the reachability of ClusterIP Services across clusters (NET-POD-008)."""
 
-from __future__ import annotations
-
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.model.cidr import find_overlaps
 from meshproof.model.facts import (

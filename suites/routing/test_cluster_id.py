@@ -1,7 +1,5 @@
 """Verify each cluster's identifiers in the mesh: its BGP ASN, or its Cilium cluster name and id."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement

@@ -1,7 +1,5 @@
 """Check route convergence after pod creation and deletion, a node drain and a CNI agent restart."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from datetime import timedelta

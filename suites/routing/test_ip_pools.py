@@ -1,7 +1,5 @@
 """Check IP pools for remote CIDRs, SNAT exemptions and allowed tunnel sources."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from ipaddress import IPv4Network, collapse_addresses
 

@@ -1,7 +1,5 @@
 """Verify clustermesh-apiserver, and the Cilium agents' connections to their own and remote clusters (NET-ROUTE)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

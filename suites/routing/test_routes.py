@@ -1,7 +1,5 @@
 """Verify the cross-cluster routes in each node's RIB and FIB, and in the VPC's route tables (NET-ROUTE)."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Verify the node lists and security identities of Cilium agents (NET-ROUTE)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """Verify that control plane outages do not affect SQL clients, and that healthy regions' pods do not restart."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace

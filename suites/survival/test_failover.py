@@ -1,7 +1,5 @@
 """Verify that the database fails over within the RTO when one region is lost (DB-SURV)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof import Finding, Plan, RegionRef, Verdict, not_tested, requirement

@@ -1,7 +1,5 @@
 """Verify that the database acknowledges no write without a quorum and stays available with one (DB-SURV)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Verify replication, durability and pod state after outages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, gap_findings, requirement

@@ -4,8 +4,6 @@ A broken server rejects every client, so a rejection counts only if the control 
 same region.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement

@@ -1,7 +1,5 @@
 """Check the certificates and private keys in the database's Secrets and pods."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ The absence of a packet needs a positive control. A capture must contain the mar
 dropped only if the node is reachable from the internet and equivalent packets from other nodes arrived.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from operator import itemgetter

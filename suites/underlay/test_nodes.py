@@ -4,8 +4,6 @@ A refused connection shows that a port is unfiltered. That passes between nodes,
 listener, and fails from the internet. A timeout from the internet counts only if a control probe reached the address.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address

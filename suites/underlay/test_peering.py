@@ -1,7 +1,5 @@
 """Check that removing a VPC peering disconnects only its own pair of regions."""
 
-from __future__ import annotations
-
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.analysis.underlay.nodes import (
     PeeringLoss,

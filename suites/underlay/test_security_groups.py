@@ -3,8 +3,6 @@
 These checks cover every address and port. They complement the probes evaluated in `meshproof.analysis.underlay.nodes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """Verify VPCs, peerings, route tables and source/destination checks from cloud facts (NET-UNDR)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, collapse_addresses

@@ -1,7 +1,5 @@
 """Compile Calico policies into per-pod rule chains, resolving selectors to IP addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network

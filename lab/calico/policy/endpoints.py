@@ -1,7 +1,5 @@
 """Convert pods to Calico workload endpoints: IP, named ports, and labels including inherited ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Network
 

@@ -3,8 +3,6 @@
 A node is updated only while its calico-node container runs. As with Felix, the last table stays in force when it stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Isolation comes from the end-of-tier drop, so a later Calico policy can still allow what the NetworkPolicy does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

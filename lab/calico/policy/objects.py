@@ -4,8 +4,6 @@ Selectors are combined as in Calico: a namespaced policy is restricted to its na
 conjunction of its endpoint, namespace and ServiceAccount selectors. Invalid resources raise `BadObjectError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum

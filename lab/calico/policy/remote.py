@@ -1,7 +1,5 @@
 """Cache the pods that Typha syncs from remote clusters, so that policy can select them as federated endpoints."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from meshproof.lab.calico.policy.compiler import Selectable

@@ -1,7 +1,5 @@
 """Define the OpenAPI schemas of Calico's policy CRDs, with the fields of Calico's resource reference."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

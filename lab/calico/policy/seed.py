@@ -3,8 +3,6 @@
 As the reference environment intends, each cluster has a policy for its own region that allows peers in all regions.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of

@@ -1,7 +1,5 @@
 """Define the agent interface that the `cilium-dbg` commands use."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address
 from typing import Protocol
 

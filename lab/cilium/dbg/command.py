@@ -1,7 +1,5 @@
 """Dispatch the `cilium-dbg` and `cilium-health` command lines that meshproof uses."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from collections.abc import Callable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Implement `cilium-dbg kvstore get|set|delete` against a real etcd."""
 
-from __future__ import annotations
-
 import base64
 from argparse import Namespace
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Render an agent's state in the formats of Cilium 1.19, limited to the fields that meshproof reads."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import UTC, datetime

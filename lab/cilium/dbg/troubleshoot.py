@@ -1,7 +1,5 @@
 """Implement `cilium-dbg troubleshoot clustermesh`: open a new connection to each remote kvstore."""
 
-from __future__ import annotations
-
 import asyncio
 
 from meshproof.lab.cilium import keys

@@ -4,8 +4,6 @@ The table stays in force when the agent stops. A restarted agent replaces it onl
 or the wait has timed out, because it would otherwise deny remote pods that it has not learned yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable

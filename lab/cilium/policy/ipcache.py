@@ -3,8 +3,6 @@
 Remote pods come from the cached kvstore contents of their clusters. An unknown address has the `world` identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property

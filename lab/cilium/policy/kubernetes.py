@@ -1,7 +1,5 @@
 """Parse Kubernetes NetworkPolicy objects with Cilium's semantics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import IPv4Network
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects, following Cilium's policy reference."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 from typing import Any

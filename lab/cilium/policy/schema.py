@@ -1,7 +1,5 @@
 """Define the OpenAPI schemas of Cilium's network policy CRDs (`cilium.io/v2`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 _Schema = dict[str, Any]

@@ -1,7 +1,5 @@
 """Addressing faults on Calico (NET-ADDR): IP pools, IPAM blocks and service CIDRs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 

@@ -1,7 +1,5 @@
 """Addressing faults on Cilium (NET-ADDR): cluster pools and node pod CIDRs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.cni import ADDRESS_ANNOTATION

@@ -1,7 +1,5 @@
 """Addressing faults on any CNI (NET-ADDR): VPC and subnet CIDRs, ClusterIPs, node addresses and names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta

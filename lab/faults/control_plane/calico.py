@@ -1,7 +1,5 @@
 """Control plane faults on Calico (MESH-CP): kube-controllers, Typha and cluster federation."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Iterator, Mapping

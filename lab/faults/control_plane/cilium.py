@@ -1,7 +1,5 @@
 """Control plane faults on Cilium (MESH-CP): kvstores, their mTLS and RBAC, and agent configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.keys import NODES, config_key

@@ -1,7 +1,5 @@
 """Control plane faults on any CNI (MESH-CP): a second CNI plugin, forwarding that depends on the control plane."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.calico.control_plane import TYPHA_HEALTH_PORT

@@ -3,8 +3,6 @@
 They target the lab's PostgreSQL stand-in, which lacks CockroachDB's ranges and zone configurations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Faults in the database's Kubernetes resources (DB-FORM): images, placement, capacity and PDBs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any

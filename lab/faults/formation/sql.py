@@ -1,7 +1,5 @@
 """Database faults injected through SQL: clock offset, and rejected, missing or duplicated writes."""
 
-from __future__ import annotations
-
 from meshproof.lab.faults.expectations import SQL_WRITES
 from meshproof.lab.faults.model import Fault
 from meshproof.lab.faults.steps.database import RELOAD, RunSql, database_fault

@@ -1,7 +1,5 @@
 """MTU and encapsulation faults on Calico (NET-MTU)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.calico.birdconfig import IPIP_DEVICE

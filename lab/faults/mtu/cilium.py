@@ -1,7 +1,5 @@
 """MTU and encapsulation faults on Cilium (NET-MTU)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.datapath import MTU_SETTING, ROUTE_MTU, VXLAN_OVERHEAD

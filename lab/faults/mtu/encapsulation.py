@@ -3,8 +3,6 @@
 Packets are diverted by policy routing, so routing daemons, CNI agents and the main table stay intact.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.faults.expectations import MESH_PATHS

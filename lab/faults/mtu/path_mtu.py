@@ -1,7 +1,5 @@
 """Path MTU faults on any CNI (NET-MTU): reduced link MTUs, PMTU black holes and dropped large segments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from meshproof.analysis.formation.members import database_of

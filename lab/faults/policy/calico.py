@@ -1,7 +1,5 @@
 """Network policy faults on Calico (NET-POL): policy objects, tiers and federated endpoint identity."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Network policy faults on Cilium (NET-POL): policy objects and enforcement modes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.isolation import CLUSTER_KEY, NAMESPACE_KEY

@@ -1,7 +1,5 @@
 """Network policy faults on any CNI (NET-POL): missing labels, broken enforcement and SNAT."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from meshproof.analysis.formation.members import database_of

@@ -1,7 +1,5 @@
 """Service, egress and released pod IP faults on Calico (NET-POD)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.calico.birdconfig import IPIP_DEVICE

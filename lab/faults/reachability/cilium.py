@@ -1,7 +1,5 @@
 """Service, egress and released pod IP faults on Cilium (NET-POD)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.datapath import HOST_DEVICE

@@ -1,7 +1,5 @@
 """Gray failures on any CNI (NET-POD-015 to NET-POD-023): every ping works, and a database suffers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Pod traffic faults on any CNI (NET-POD): drops, SNAT, an extra hop, latency and throughput."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import timedelta

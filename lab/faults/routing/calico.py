@@ -1,7 +1,5 @@
 """BGP session, route reflector, RIB and FIB faults on Calico (NET-ROUTE)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.calico.birdconfig import IPIP_DEVICE

@@ -1,7 +1,5 @@
 """Routing faults on Cilium (NET-ROUTE): cluster identity, node discovery and the tunnel map."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.datapath import HOST_DEVICE, ROUTE_MTU, TUNNEL_DEVICE

@@ -1,7 +1,5 @@
 """Steps on a VPC router: security group rules, routes and peering links."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace

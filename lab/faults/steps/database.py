@@ -1,7 +1,5 @@
 """Fault steps for the lab's PostgreSQL and Patroni cluster: SQL, files, certificates, settings and processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

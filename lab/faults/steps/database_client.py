@@ -1,7 +1,5 @@
 """Query the lab's PostgreSQL and Patroni from inside their pods, independently of the suite's probes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Steps on a node (nftables filters, background scripts), and conditions on its kernel state."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Steps that edit Kubernetes objects, and conditions on those objects."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Fault steps that tamper with a node's policy enforcement rules, and conditions on those rules."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

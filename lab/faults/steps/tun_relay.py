@@ -3,8 +3,6 @@
 Many kernels lack netem.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

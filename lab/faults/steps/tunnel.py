@@ -1,7 +1,5 @@
 """How faults match the tunnel of a lab's CNI."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshproof.lab.calico import birdconfig

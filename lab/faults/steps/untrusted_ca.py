@@ -1,7 +1,5 @@
 """Issue certificates from a CA that no lab component trusts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from functools import cache

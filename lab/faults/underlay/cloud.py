@@ -1,7 +1,5 @@
 """Cloud network faults (NET-UNDR): VPCs, route tables, peerings and internet gateways."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.lab.faults.expectations import DENIALS, UNDERLAY_DOWN, ids

@@ -1,7 +1,5 @@
 """Node-level underlay faults (NET-UNDR): node-to-node paths, filtered ports, sysctls and clock offset."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterator
 

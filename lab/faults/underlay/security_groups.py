@@ -4,8 +4,6 @@ Traffic is blocked by narrowing an allow rule on AWS, and by adding a deny rule 
 so only new connections fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 

@@ -1,7 +1,5 @@
 """Failure modes of API and exec requests. Each maps the real response to a failed one."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping

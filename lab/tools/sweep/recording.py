@@ -1,7 +1,5 @@
 """A pytest plugin that records the API responses of a run of the suites, with `--responses DIR`."""
 
-from __future__ import annotations
-
 import pickle
 import re
 import shutil

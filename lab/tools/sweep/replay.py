@@ -1,7 +1,5 @@
 """Replay recorded observers with one failing request at a time, and compare the verdicts."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from contextlib import closing

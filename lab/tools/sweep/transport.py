@@ -4,8 +4,6 @@ Observers are concurrent and draw random names. Both are made repeatable by a *p
 leads from the observer, through every thread pool, to a request or a random token.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

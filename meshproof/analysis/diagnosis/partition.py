@@ -3,8 +3,6 @@
 Operations that need cross-region connectivity use this to fail fast instead of timing out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain

@@ -1,7 +1,5 @@
 """Detect connections whose observed result differs from what the network policy objects predict."""
 
-from __future__ import annotations
-
 from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.analysis.policy.conformance.connectivity import WorkingPaths
 from meshproof.analysis.policy.conformance.flows import flow_subject, format_flows, group_by_peers, observed_flows

@@ -10,8 +10,6 @@ The root cause is the violation that follows from nothing and explains most othe
 service, then to the lowest layer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 

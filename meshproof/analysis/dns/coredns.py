@@ -3,8 +3,6 @@
 Limits and defaults follow the CoreDNS documentation of the forward, kubernetes, cache and reload plugins.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

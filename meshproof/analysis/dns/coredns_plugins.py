@@ -3,8 +3,6 @@
 The tables cover the releases from 1.6.0 to `LATEST`. Plugins and arguments that they do not list are not validated.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Follow a query for a remote zone through a cluster's NodeLocal DNSCache and DNS servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 

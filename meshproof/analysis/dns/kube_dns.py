@@ -1,7 +1,5 @@
 """Express kube-dns and its `stubDomains` as server blocks, so that one model covers all DNS servers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import replace

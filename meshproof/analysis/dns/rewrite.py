@@ -3,8 +3,6 @@
 Whether the response is rewritten back is observed by queries, not modeled.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The DNS zones and names of the planned clusters, and descriptions of DNS responses."""
 
-from __future__ import annotations
-
 import re
 
 from meshproof.analysis.dns.coredns import in_zone

@@ -1,7 +1,5 @@
 """Compare two runs. A fact that was not observed is never reported as removed."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace

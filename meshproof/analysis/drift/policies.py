@@ -1,7 +1,5 @@
 """Reduce policy objects to their fields, without the pod addresses that controllers keep up to date."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address

@@ -3,8 +3,6 @@
 Probe pod names and addresses, counters, uptimes and error messages are left out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

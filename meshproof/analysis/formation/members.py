@@ -1,7 +1,5 @@
 """Derive the planned database pods and map the nodes that the database reports to them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

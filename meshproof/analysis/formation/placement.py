@@ -4,8 +4,6 @@ A Raft range needs a majority of its voters. With synchronous primary-standby re
 acknowledged write, so one surviving voter is enough.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Recognize errors with which a healthy database refuses a request. They prove nothing about it or the network."""
 
-from __future__ import annotations
-
 import re
 
 THROTTLED = "concurrently open transactions"

@@ -3,8 +3,6 @@
 This supplies only the cause of a finding. The verdict depends on the actual placement.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The consistency anomalies that the history checkers report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum

@@ -4,8 +4,6 @@ The checkers are sound: an anomaly holds whether or not indeterminate operations
 are exempt from recency checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import TypeAlias

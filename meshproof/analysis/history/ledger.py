@@ -4,8 +4,6 @@ The ledger corresponds to Jepsen's set workload. A read must contain every eleme
 its invocation. It may contain concurrent and indeterminate appends, but no failed or future ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter

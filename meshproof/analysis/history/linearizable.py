@@ -5,8 +5,6 @@ possible configurations event by event. An indeterminate write stays pending unt
 it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias

@@ -4,8 +4,6 @@ Each operation is one autocommitted statement, so an error is indeterminate unle
 the codes of the PostgreSQL manual, appendix A, and adds XXA00.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

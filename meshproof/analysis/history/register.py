@@ -1,7 +1,5 @@
 """Check the compare-and-set register workload for linearizability, and shrink the counterexample."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from operator import attrgetter

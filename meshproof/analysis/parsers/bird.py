@@ -4,8 +4,6 @@ Calico ships a fork of BIRD 1.6. The versions differ in column widths, line orde
 the next hop, so the parser splits on whitespace and looks up details by name. Unused details are ignored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A missing JSON key means zero, false or empty (Go's `omitempty`). Fields that a 
 lines are ignored. Every parser raises `CiliumParseError` for unrecognized output.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

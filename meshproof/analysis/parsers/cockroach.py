@@ -1,7 +1,5 @@
 """Parse the `cockroach start` command of a container."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

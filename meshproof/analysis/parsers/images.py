@@ -1,7 +1,5 @@
 """Parse container image references."""
 
-from __future__ import annotations
-
 
 def image_tag(image: str) -> str:
     """Return the tag of an image reference, or ""."""

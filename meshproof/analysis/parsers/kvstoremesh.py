@@ -1,7 +1,5 @@
 """Parse `kvstoremesh-dbg troubleshoot` and `cilium-dbg troubleshoot clustermesh` (Cilium 1.16 and later)."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Split a container's shell script into simple commands, without expanding or running anything."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 

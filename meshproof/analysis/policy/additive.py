@@ -4,8 +4,6 @@ The rules of all policies that select a pod are combined. Deny rules take preced
 is denied if any policy isolates the pod.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Identify the pods of cluster DNS in the policy model."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from meshproof.analysis.policy.model import Endpoint, World

@@ -1,7 +1,5 @@
 """Find Kubernetes and Cilium policy rules that never match, and explain why."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial

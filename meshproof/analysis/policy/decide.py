@@ -1,7 +1,5 @@
 """Evaluate flows and find dead rules with the policy engine that the clusters use."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshproof.analysis.policy.calico.dead_rules import find_dead_calico_rules

@@ -1,7 +1,5 @@
 """Paths to the fields of a Kubernetes object, and validation errors at such a path."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TypeAlias
 

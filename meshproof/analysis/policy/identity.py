@@ -5,8 +5,6 @@ label: host, remote-node or world. Kubernetes NetworkPolicy is evaluated over th
 as the key prefix of a namespaceSelector.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 The source is `pkg/labelsfilter` of Cilium 1.20.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 

@@ -4,8 +4,6 @@ A decision can change only at a port that a rule, container or Service refers to
 65,535 ports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Any, TypeAlias

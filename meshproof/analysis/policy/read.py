@@ -3,8 +3,6 @@
 Calico's API group `projectcalico.org` and its storage group `crd.projectcalico.org` are treated as equivalent.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping

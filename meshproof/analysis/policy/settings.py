@@ -3,8 +3,6 @@
 A setting's key has the suffix "@SCOPE" if it applies only to some nodes or to a namespace.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Detect policy kinds and fields that the evaluator does not model, and that make a decision uncertain."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

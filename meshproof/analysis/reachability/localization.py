@@ -4,8 +4,6 @@ The patterns are those of Pingmesh (Guo et al., SIGCOMM 2015): a row or a column
 regions. Minimum set cover is NP-hard, so places are chosen greedily.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ A failed probe is a violation only if the agents at both ends passed their posit
 listener before and after probing. Otherwise it is a gap.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Choose and summarize the node pairs of the loss, latency, throughput and idle probes: a few for every node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from itertools import combinations

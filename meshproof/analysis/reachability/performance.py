@@ -1,7 +1,5 @@
 """The limits for pod latency and throughput, relative to the node-to-node baseline."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from datetime import timedelta

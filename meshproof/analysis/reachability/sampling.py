@@ -4,8 +4,6 @@ Pod pairs grow quadratically, but pods on one node share its routes, tunnels and
 omits pod pairs, and covers all node pairs or those of `meshproof.model.sampling`. It is deterministic for a given seed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from math import lcm

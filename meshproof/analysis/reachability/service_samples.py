@@ -1,7 +1,5 @@
 """Name the node or the replica at which repeated requests to a Service fail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshproof.analysis.reachability.localization import SIGNIFICANCE

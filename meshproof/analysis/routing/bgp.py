@@ -1,7 +1,5 @@
 """Describe BGP sessions, and find the likely cause of one that is down."""
 
-from __future__ import annotations
-
 from meshproof.analysis.policy.selectors.parser import SelectorError, parse_selector
 from meshproof.model.facts import BgpPeering, BgpSession, MeshConfiguration, Node
 from meshproof.model.formatting import missing_region_gaps

@@ -3,8 +3,6 @@
 Timestamps are seconds on the runner's monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Derive the expected BGP sessions and route destinations from the plan and the observed nodes and IPAM blocks."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

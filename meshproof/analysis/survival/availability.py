@@ -1,7 +1,5 @@
 """Measure the downtime and classify the errors that each region's SQL clients saw during an outage."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections import Counter, defaultdict

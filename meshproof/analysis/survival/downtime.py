@@ -1,7 +1,5 @@
 """Tabulate each region's downtime during an outage against its budget."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshproof.analysis.survival.availability import (

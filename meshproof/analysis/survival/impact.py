@@ -1,7 +1,5 @@
 """Predict which data an outage leaves without a quorum, and decide whether the outage may be injected."""
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Derive when TCP connectivity, routes and DNS between regions were interrupted during an outage."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Select outages, check that their records are complete, and build the verdicts of the survival checks."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 

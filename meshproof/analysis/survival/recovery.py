@@ -1,7 +1,5 @@
 """Evaluate the history of database operations during an outage for lost writes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Measure stalls and idle periods in the history of SQL clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import accumulate, pairwise
 

@@ -1,7 +1,5 @@
 """Evaluate what an outage did to data other than the workload's: unavailable ranges, and the user's canary queries."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 

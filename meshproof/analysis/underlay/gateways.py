@@ -1,7 +1,5 @@
 """Follow a VPC route through its internet gateway, NAT gateway, peering or transit gateways."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Network

@@ -4,8 +4,6 @@ A refused connection shows that a port is unfiltered. That passes between nodes,
 listener, and fails from the internet. A timeout from the internet counts only if a control probe reached the address.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """Derive from the plan and inventory which TCP ports of nodes to probe, and from which sources."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address

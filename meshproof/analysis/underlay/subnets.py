@@ -1,7 +1,5 @@
 """Select the instances, subnets and routes of a VPC that belong to its Kubernetes cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Network

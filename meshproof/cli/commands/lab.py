@@ -1,7 +1,5 @@
 """`meshproof lab`: start, inspect, enter and stop named labs."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Read the node, pod and service CIDRs, and estimate those that the Kubernetes API does not expose."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, collapse_addresses

@@ -1,7 +1,5 @@
 """Identify the CNI that connects a cluster to the others, and read its settings."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from statistics import mode
 

@@ -1,7 +1,5 @@
 """Select a cluster's database and describe it. Secrets are not read: a run finds them by their certificates."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Read the DNS Service, its configuration and the domain under which other clusters resolve a cluster's names."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof.analysis.dns.coredns import trace_query, zone_forwards

@@ -1,7 +1,5 @@
 """Values with their origin, and their rendering as commented YAML."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Survey the clusters and assemble the environment file."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Iterator, Mapping, Sequence

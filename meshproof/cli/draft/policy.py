@@ -4,8 +4,6 @@ The flows are a fixed baseline. The rules of existing policies are never examine
 cannot become intent. Only the pods to which a policy applies decide whether the section is enabled.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Facts about pod IPAM: IP pools and per-node address blocks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 

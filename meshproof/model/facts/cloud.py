@@ -3,8 +3,6 @@
 The classes are also the sections of the cloud facts file (docs/guides/cloud-facts.md). "VPC" includes Azure VNets.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from ipaddress import IPv4Network
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """Facts about CNI components and the datapath settings of nodes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 

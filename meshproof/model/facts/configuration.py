@@ -1,7 +1,5 @@
 """Facts about cross-cluster configuration: ASNs, cluster ids and BGP peers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 

@@ -3,8 +3,6 @@
 All engines share these types. Fields that an engine does not support stay empty.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """Facts about cluster DNS: CoreDNS configuration, servers and query results."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Encapsulation facts: tunnel devices, underlay packet captures and the delivery of crafted tunnel packets."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address

@@ -3,8 +3,6 @@
 A cluster's datastore is what remote clusters read: the clustermesh etcd (Cilium) or the API server (Calico).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network

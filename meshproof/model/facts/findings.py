@@ -1,7 +1,5 @@
 """Describe gaps, nodes, endpoints and probe outcomes in the findings of a verdict."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable
 
 from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome, RemoteClusterConfig

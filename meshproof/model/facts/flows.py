@@ -1,7 +1,5 @@
 """Facts about the flows that the environment file declares."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshproof.model.facts.gap import Gap

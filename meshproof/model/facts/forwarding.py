@@ -1,7 +1,5 @@
 """Facts about each node's data plane: FIB, network devices and IP sets."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 

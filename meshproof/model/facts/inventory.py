@@ -1,7 +1,5 @@
 """Facts from the Kubernetes API: nodes, pods and Services."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 

@@ -1,7 +1,5 @@
 """MTU facts: results of path MTU (PMTU) probes and bulk TCP transfers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address

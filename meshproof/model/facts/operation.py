@@ -1,7 +1,5 @@
 """The record of one SQL client operation, from invocation to completion."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Facts recorded during an injected outage: timeline, SQL history, network samples and pod states."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

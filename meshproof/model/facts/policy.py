@@ -1,7 +1,5 @@
 """Facts about network policy: the objects in each cluster and the results of connection probes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address

@@ -1,7 +1,5 @@
 """Facts about paths that work, but badly: loss, delay, throughput, idle connections and the paths to the database."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """The confirmation of a failure that rests on a timeout or a timing."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """Facts from each node's BGP daemon: sessions and the RIB."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 

@@ -4,8 +4,6 @@ Each node has a route to every other node, so a mesh of 1,500 nodes has millions
 distinct ones. Nothing is sampled: every node's table can be restored. Small tables stay plain tuples.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 Facts never contain private key material. A private key is identified by the fingerprint of its public key.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum

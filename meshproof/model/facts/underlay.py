@@ -1,7 +1,5 @@
 """Underlay facts: traceroutes, TCP port probes, kernel settings and clock offsets of nodes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address

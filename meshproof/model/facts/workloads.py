@@ -1,7 +1,5 @@
 """Facts about the database's Kubernetes objects: StatefulSets, pods, Services and disruption budgets."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshproof.model.facts.gap import Gap

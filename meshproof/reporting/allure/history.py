@@ -3,8 +3,6 @@
 Allure's own file gains an entry per build, dated at build time: it would repeat rebuilt runs and omit unbuilt ones.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from contextlib import suppress

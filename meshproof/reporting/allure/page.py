@@ -1,7 +1,5 @@
 """Build the Allure report as one page that makes no network request."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Install and run the Allure version that package-lock.json pins."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shutil

@@ -4,8 +4,6 @@ allure-pytest's own results would disagree with the gate: they omit requirements
 crashed, and show a failure after a skipped subtest as skipped.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

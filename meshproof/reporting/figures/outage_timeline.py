@@ -3,8 +3,6 @@
 Importing matplotlib takes most of a second, so import this module only to draw.
 """
 
-from __future__ import annotations
-
 import io
 from collections import Counter, defaultdict
 from itertools import groupby

@@ -1,7 +1,5 @@
 """The figures on the first screen. Each is marked by the verdict of the requirements that evaluate it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof.model.facts import Enforcement, PathPerformance, Tls

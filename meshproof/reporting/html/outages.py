@@ -1,7 +1,5 @@
 """The RTO, RPO and timeline of each outage."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Render compliance.html."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from functools import cache

@@ -1,7 +1,5 @@
 """Compare intended and observed access by role, so that the table does not grow with the clusters."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The regions of the mesh, and the state of the link between each pair."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

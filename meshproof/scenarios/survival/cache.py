@@ -1,7 +1,5 @@
 """Run each outage once per test run and share its record between checks and pytest workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Requirements share outages to keep the disruption short. They run back to back, which also tests repeated failover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """Open SQL sessions to CockroachDB from every region and collect the cluster's status."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress

@@ -3,8 +3,6 @@
 They need no login, so they still respond when the cluster has lost quorum.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta

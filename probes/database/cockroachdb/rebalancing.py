@@ -1,7 +1,5 @@
 """Wait for replica moves to finish, so that a transient placement is not evaluated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 

@@ -5,8 +5,6 @@ not node IDs; `kv_store_status` maps one to the other. Where releases differ, th
 first. Any column may be NULL, for example for a node that has left gossip.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Parse responses of Patroni's REST API."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Read IP pools and IPAM blocks from Calico's custom resources."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 from meshproof.kube.cluster import Cluster, KubeObject

@@ -1,7 +1,5 @@
 """Collect TigeraStatus objects, Calico workloads and each node's tunnel settings."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable

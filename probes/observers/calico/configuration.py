@@ -1,7 +1,5 @@
 """Read Calico's cross-cluster configuration: BGPConfiguration, BGPPeers, node annotations and Felix settings."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.kube.cluster import Cluster, KubeObject

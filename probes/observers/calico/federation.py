@@ -4,8 +4,6 @@ Remote endpoints and credentials are stored in Secrets, which are not read. The 
 cluster's control plane nodes, and the state of the credentials and the connection is inferred from Typha's log.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Read each Calico node's FIB, network devices and Felix IP sets."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Read BGP sessions and the RIB from BIRD in every calico-node pod."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes

@@ -4,8 +4,6 @@ A federated Service has no pod selector. An annotation selects backing Services 
 their endpoints.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Read Cilium's IPAM mode and cluster pool from cilium-config, and the nodes' allocations from CiliumNode objects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network
 

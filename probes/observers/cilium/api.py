@@ -1,7 +1,5 @@
 """Run batches of `cilium-dbg` commands in agent pods, and read Cilium's Kubernetes objects."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping

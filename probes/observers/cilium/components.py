@@ -1,7 +1,5 @@
 """Collect Cilium workloads, agent health and each node's datapath settings."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Read each Cilium cluster's name, id and DNS forwarding rules."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from meshproof.analysis.parsers.cilium import AgentStatus, parse_status

@@ -4,8 +4,6 @@ Every agent and KVStoreMesh replica is queried. One agent and one probe pod per 
 kvstores and load balancing across clusters.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor

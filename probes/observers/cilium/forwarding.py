@@ -4,8 +4,6 @@ Kernel routes for other nodes' pod CIDRs all point to `cilium_host`, where the t
 destination. Those routes are therefore replaced by the map entries: a CIDR that is in neither map has no route.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Mapping

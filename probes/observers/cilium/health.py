@@ -4,8 +4,6 @@ An agent reports the last probe of each node, which is minutes old: 2.5 min at m
 mesh. A success is recorded with its age. A failure counts only if it was probed after the observation began.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta

@@ -4,8 +4,6 @@ Agents are not queried simultaneously, and identities change with workloads. An 
 is absent from every sample throughout the convergence budget.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias

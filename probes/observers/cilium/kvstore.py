@@ -3,8 +3,6 @@
 The write test uses a random key and deletes it if the write succeeds. Only entry counts are kept of a kvstore's data.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 import shlex

@@ -4,8 +4,6 @@ KVStoreMesh caches remote kvstores in the local one, to which agents then connec
 state are available only from the `kvstoremesh` container, whose image has no shell.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

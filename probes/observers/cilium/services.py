@@ -1,7 +1,5 @@
 """Observe Cilium global Services and their backends in the agents' load balancers."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 Private keys never leave the pod; only their presence is recorded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Create a temporary global Service backed by probe pods, and test load balancing across clusters."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Run TCP connect probes from every node to the datastores of remote clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address

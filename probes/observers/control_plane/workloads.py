@@ -1,7 +1,5 @@
 """Read the replica counts and versions of CNI DaemonSets and Deployments."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from meshproof.analysis.parsers.images import image_tag

@@ -1,7 +1,5 @@
 """Find a cluster's DNS servers and their configuration: Service, selector, pods, mounted ConfigMaps. Read-only."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

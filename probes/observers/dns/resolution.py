@@ -3,8 +3,6 @@
 Lookups in database pods use `hostname` and `getent`, because database images contain no Python for the agent.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Compute pod resource requests and the capacity of the nodes on which database pods can be scheduled."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any

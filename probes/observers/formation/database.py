@@ -1,7 +1,5 @@
 """Collect the fact family "database" through the engine's adapter."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from dataclasses import replace

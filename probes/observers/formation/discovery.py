@@ -1,7 +1,5 @@
 """Describe the databases of a cluster without an environment file. Read-only."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from http import HTTPStatus

@@ -3,8 +3,6 @@
 Each kind is listed separately, so that a missing RBAC permission affects only the checks of that kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from meshproof.analysis.formation.members import database_of

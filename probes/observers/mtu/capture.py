@@ -4,8 +4,6 @@ The filter excludes production traffic unless it has a pod address in the outer 
 inner UDP port, because the tunnel port or VNI may be misconfigured.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Formats: RFC 768 (UDP), RFC 791 (IPv4), RFC 7348 (VXLAN) and RFC 8926 (Geneve).
 """
 
-from __future__ import annotations
-
 import struct
 from ipaddress import IPv4Address
 

@@ -1,7 +1,5 @@
 """Read the MTUs of the real database pods, and exchange full-size segments between them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

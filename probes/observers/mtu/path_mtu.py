@@ -1,7 +1,5 @@
 """Measure the path MTU (PMTU) between pods and between nodes of different regions, and run bulk TCP transfers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta

@@ -3,8 +3,6 @@
 The last-applied configuration is used if present, since the stored object no longer has the pruned fields.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Find the sources and targets of the policy probes: test pods, real pods, nodes, DNS and external hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Every flow that must be denied has positive controls: an allowed flow between th
 an unrestricted pod near each end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Repeat the policy test matrix and the port scans over IPv6, between the same pods and nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

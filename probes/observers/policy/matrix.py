@@ -1,7 +1,5 @@
 """Build the policy test matrix: the endpoints, the flows between them and the positive controls of each denial."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations, product

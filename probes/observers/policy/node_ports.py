@@ -1,7 +1,5 @@
 """Expose a test pod through a NodePort Service, which is garbage-collected with the pod."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshproof.kube.cluster import Cluster, KubeObject

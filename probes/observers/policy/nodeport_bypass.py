@@ -4,8 +4,6 @@ NodePort traffic undergoes DNAT and usually SNAT, so policy sees other addresses
 that a firewall blocks offers no bypass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

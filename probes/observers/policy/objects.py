@@ -4,8 +4,6 @@ Each part is read separately, so a missing RBAC permission affects only that par
 not a gap.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -4,8 +4,6 @@ They listen on allowed and denied ports, so that an arrival is recorded even if 
 database's labels are used for what must not touch the real pods, and instead of them without `probes.workload_access`.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Iterator, Sequence

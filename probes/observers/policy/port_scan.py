@@ -4,8 +4,6 @@ TCP needs no listener, since a closed port responds with a reset. UDP does, so o
 and only where listeners may be opened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

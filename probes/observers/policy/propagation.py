@@ -3,8 +3,6 @@
 One connection is held open during relabelling. Its result is recorded but not evaluated.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

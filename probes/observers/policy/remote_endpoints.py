@@ -1,7 +1,5 @@
 """Read how each policy engine identifies remote pods: Calico federation, network sets or Cilium identities."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from http import HTTPStatus

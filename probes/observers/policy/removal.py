@@ -3,8 +3,6 @@
 Existing policies are not modified. The pods have no role labels, so the database's policies do not select them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace

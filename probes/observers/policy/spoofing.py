@@ -4,8 +4,6 @@ Policy identifies pods by address, so the CNI must drop spoofed packets at the s
 probe pod, which excludes policy as the cause of a drop. Packets with the real source address are the controls.
 """
 
-from __future__ import annotations
-
 import secrets
 from base64 import b64encode
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Pods are created only in the test namespace, and `egress` is the only external address contacted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Nothing runs in a database pod and nothing logs in. Probe pods connect as clients, and nodes are asked for their routes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

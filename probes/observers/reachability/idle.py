@@ -1,7 +1,5 @@
 """Collect the fact families "idle" and "conntrack": probes that last through the run, and the nodes' state tables."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Collect the fact family "loss": lost packets and failing flows between the pods of every node."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import timedelta
 from math import ceil

@@ -1,7 +1,5 @@
 """Probe pod-to-pod and node-to-node connectivity over ICMP, TCP and UDP."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace

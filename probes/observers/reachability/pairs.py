@@ -1,7 +1,5 @@
 """Run agent operations over node pairs, within a share of the traffic limit."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Probe the kube-dns ClusterIPs and the egress target from pods."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Address

@@ -1,7 +1,5 @@
 """Measure latency and throughput between the pods of every node and, as a baseline, between nodes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Read each node's kernel routes and network devices over netlink, through host network probe pods."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from functools import partial

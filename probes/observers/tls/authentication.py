@@ -4,8 +4,6 @@ One probe pod per region makes all attempts in a single agent run. At each datab
 credentials of `database.access` precedes and follows the attempts that must fail.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

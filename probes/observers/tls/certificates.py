@@ -1,7 +1,5 @@
 """Convert X.509 certificates to facts, fingerprint private keys, and forge credentials for negative tests."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Build the agent's TLS handshake requests, classify the results, and verify server certificates."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

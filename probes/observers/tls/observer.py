@@ -1,7 +1,5 @@
 """Collect the fact family "tls": the database's Secrets, mounted keys, TLS handshakes and logins."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

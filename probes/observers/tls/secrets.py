@@ -3,8 +3,6 @@
 This needs the RBAC permissions to list Secrets and to exec. Only the fingerprints of private keys are retained.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Iterable, Sequence

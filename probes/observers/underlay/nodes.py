@@ -4,8 +4,6 @@ One agent run per node gathers the live state. Boot-time sysctl files need a she
 probed from an administrator's host and from an unauthorized host on the internet.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Determine a node's boot-time kernel settings from sysctl.d, modules-load.d and the k3s systemd units."""
 
-from __future__ import annotations
-
 import re
 from pathlib import PurePosixPath
 

@@ -1,7 +1,5 @@
 """The environment file's sections for probe sources: `outside`, `ssh` and `probes`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from meshproof.model.fleet import DEFAULT_FULL_MESH_LIMIT, DEFAULT_REQUEST_TIMEOUT, PodSettings

@@ -1,7 +1,5 @@
 """The environment file's `addons` section: add-ons to skip, and Helm chart overrides."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from meshproof.model.section import Section, setting

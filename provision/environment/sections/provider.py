@@ -1,7 +1,5 @@
 """The environment file's `provider` section: attach, lab, aws, azure or ssh."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Annotated, Literal, get_args, get_type_hints
 

@@ -1,7 +1,5 @@
 """Check an AWS region's zone, AMI, instance type and quotas before anything is created."""
 
-from __future__ import annotations
-
 import re
 
 from meshproof.model.plan import Encapsulation, Plan

@@ -1,7 +1,5 @@
 """Find EC2 resources by tag, create them idempotently, and delete them in dependency order."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from time import monotonic

@@ -1,7 +1,5 @@
 """Compute and reconcile the least-privilege ingress rules of the nodes' EC2 security group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """Provision AWS: one VPC and public subnet per region, full-mesh peering, and EC2 instances with Elastic IPs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

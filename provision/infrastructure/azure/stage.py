@@ -1,7 +1,5 @@
 """Provision Azure: one resource group per run, created by one ARM deployment and deleted as a unit."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The ARM template of an environment. Resource Manager orders and parallelizes the work, and a rerun is idempotent."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """Fault steps that reconfigure BIRD on a node, and conditions on its BGP sessions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshproof.lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET

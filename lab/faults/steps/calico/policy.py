@@ -1,7 +1,5 @@
 """Fault steps that edit Calico policies and network sets."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Fault steps that restart Cilium's pods or alter its tunnel map."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any

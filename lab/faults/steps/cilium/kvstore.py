@@ -3,8 +3,6 @@
 The nodes have no `etcdctl`, so the steps run this module in a node's network namespace, with the lab's etcd client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

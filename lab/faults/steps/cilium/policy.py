@@ -1,7 +1,5 @@
 """Fault steps that edit Cilium policies, and conditions on the rules that nodes program from them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from copy import deepcopy

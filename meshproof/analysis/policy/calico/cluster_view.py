@@ -4,8 +4,6 @@ A policy selects local endpoints only. Rule selectors also match network sets an
 packet matches a selector if its IP belongs to a matching resource.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 `notSelector` on its own negates the packet match instead, so it also matches IPs that are unknown to Calico.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

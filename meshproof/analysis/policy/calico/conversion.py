@@ -4,8 +4,6 @@ NetworkPolicy gets order 1000 in the `default` tier, whose default action provid
 to the `CALICO_TIERS`. A rule expands to one Calico rule per peer and protocol, all with the same name.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import product

@@ -1,7 +1,5 @@
 """Find Calico rules that never match: contradictory, shadowed, or without a matching endpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ A pod that no policy selects is allowed by its namespace profile. Traffic from a
 traffic from a pod to its node is subject to `defaultEndpointToHostAction`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property

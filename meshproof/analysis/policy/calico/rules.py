@@ -1,7 +1,5 @@
 """Parse Calico NetworkPolicy and GlobalNetworkPolicy objects into match criteria."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum

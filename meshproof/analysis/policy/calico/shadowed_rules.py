@@ -4,8 +4,6 @@ The solver proposes a packet that a rule matches. If an earlier rule or the end 
 that it stops are excluded, and the solver proposes another. The rule is shadowed if none remains.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import lru_cache

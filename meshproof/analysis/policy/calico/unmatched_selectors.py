@@ -1,7 +1,5 @@
 """Explain why a satisfiable Calico selector matches no existing endpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshproof.analysis.policy.calico.cluster_view import ClusterView

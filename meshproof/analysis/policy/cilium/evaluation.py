@@ -3,8 +3,6 @@
 Pods and nodes match by security identity and not by CIDR, unless `policy-cidr-match-mode` includes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

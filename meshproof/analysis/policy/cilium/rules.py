@@ -5,8 +5,6 @@ local cluster, unless it uses reserved labels. An empty rule matches nothing, an
 than FQDNs, Services and groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Render the intended, predicted and observed open ports of each pair of peers as a table for auditors."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

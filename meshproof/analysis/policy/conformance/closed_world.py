@@ -1,7 +1,5 @@
 """Report policy rules that allow more than `policy.allow` declares (NET-POL-007, 011, 013)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice

@@ -1,7 +1,5 @@
 """Track which node pairs have connectivity, to distinguish a policy denial from a broken path."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow

@@ -1,7 +1,5 @@
 """Turn probe results into verdicts on flows that policy must allow or deny."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace

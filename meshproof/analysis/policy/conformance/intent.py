@@ -1,7 +1,5 @@
 """Decide whether the environment file's policy intent allows a probed flow."""
 
-from __future__ import annotations
-
 from meshproof.analysis.formation.members import database_of, planned_members
 from meshproof.analysis.policy.conformance.observed import ObservedFlow, role_of
 from meshproof.analysis.policy.model import Endpoint, EndpointKind

@@ -4,8 +4,6 @@ A controller adds test pods to such a list while they exist; a manually maintain
 not read at probe time, so either case is possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from ipaddress import ip_network

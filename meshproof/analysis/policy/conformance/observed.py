@@ -1,7 +1,5 @@
 """Classify each policy probe as passed, blocked or undecided."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property

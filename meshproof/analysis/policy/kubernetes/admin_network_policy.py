@@ -1,7 +1,5 @@
 """Convert AdminNetworkPolicy and BaselineAdminNetworkPolicy (v1alpha1) to their successor, ClusterNetworkPolicy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

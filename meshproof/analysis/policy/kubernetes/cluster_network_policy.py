@@ -4,8 +4,6 @@ The Admin tier comes first, in ascending priority; the first matching rule accep
 NetworkPolicy then applies to isolated pods, and the Baseline tier to all others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import combinations
 from typing import Any

@@ -4,8 +4,6 @@ A pod is non-isolated in a direction until a policy selects it; then only the un
 match pods in the local cluster only; remote pods match by ipBlock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

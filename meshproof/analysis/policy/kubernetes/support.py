@@ -4,8 +4,6 @@ The API server stores the objects whether or not anything enforces them. The sou
 libcalico-go's `conversion` package in Calico 3.29 to 3.32, and Cilium 1.20's manual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

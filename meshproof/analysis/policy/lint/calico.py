@@ -1,7 +1,5 @@
 """Check Calico policy manifests for API validation errors and common mistakes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from ipaddress import ip_network
 from typing import Any

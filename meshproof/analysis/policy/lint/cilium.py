@@ -1,7 +1,5 @@
 """Check Cilium policy manifests for validation errors and common mistakes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

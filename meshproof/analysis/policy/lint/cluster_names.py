@@ -1,7 +1,5 @@
 """Infer the target clusters of Cilium manifests from the cluster labels in their endpointSelectors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Check ClusterNetworkPolicy, AdminNetworkPolicy and BaselineAdminNetworkPolicy manifests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Define the linter's rule ids, severities and finding type."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum

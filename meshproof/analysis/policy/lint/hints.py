@@ -1,7 +1,5 @@
 """Suggest corrections for unsatisfiable Calico selectors."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

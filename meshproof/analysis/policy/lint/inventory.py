@@ -1,7 +1,5 @@
 """Parse `kubectl get` output into the pod inventory for `policy lint --endpoints`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Check Kubernetes NetworkPolicy manifests for API validation errors."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse YAML and JSON manifests into Kubernetes objects with the line number of every field."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Format lint findings as text, JSON or SARIF 2.1.0."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Run all lint checks on a set of manifests: schema, API validation, dead rules and unintended effects."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Field validations that the linters of several policy kinds share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network

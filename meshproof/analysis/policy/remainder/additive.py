@@ -1,7 +1,5 @@
 """Translate Kubernetes and Cilium policy rules into flow sets; the symbolic form of `policy.additive.RuleMatcher`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Collect the rule chains of a pod for any policy engine, and the features that they do not model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

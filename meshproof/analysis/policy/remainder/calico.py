@@ -1,7 +1,5 @@
 """Translate Calico tiers and rules into flow sets; the symbolic form of `ClusterView.matches`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Represent sets of flows symbolically, as conditions on the peer and on the first packet."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Translate `policy.allow` of the environment file into a flow set."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 

@@ -1,7 +1,5 @@
 """Enumerate the possible peers of a pod: existing pods, pods that could be created, nodes and external addresses."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Choose a flow that test pods can send to confirm that a rule allows undeclared traffic."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

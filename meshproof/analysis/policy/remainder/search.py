@@ -1,7 +1,5 @@
 """Find the policy rules that allow undeclared flows, per database pod and direction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Pick and describe a witness: a concrete example of a set of flows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address

@@ -1,7 +1,5 @@
 """Explain why a Calico selector is unsatisfiable."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from meshproof.analysis.policy.selectors.satisfiable import push_negation, satisfiable

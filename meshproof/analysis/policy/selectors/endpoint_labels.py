@@ -4,8 +4,6 @@ Namespace labels get the prefix `pcns.` and service account labels `pcsa.`. To p
 with these prefixes and overwrites its own `projectcalico.org/` labels.
 """
 
-from __future__ import annotations
-
 from meshproof.analysis.policy.model import Endpoint, EndpointKind, NetworkSet, World
 
 NAMESPACE = "projectcalico.org/namespace"

@@ -3,8 +3,6 @@
 Sets of objects are integer bitsets, so each selector operator is a single bitwise operation.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import reduce

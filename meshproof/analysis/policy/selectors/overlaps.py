@@ -3,8 +3,6 @@
 Two selectors that require different values of one label are disjoint. All other pairs are candidates.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import reduce

@@ -4,8 +4,6 @@ The lexer is contextual because operators are not reserved words: `in == "x"` te
 tabs are whitespace, so the trailing newline of a folded YAML block is a syntax error.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

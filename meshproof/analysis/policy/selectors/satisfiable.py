@@ -5,8 +5,6 @@ the product of the literals' string automata. Disjunctions are searched with DPL
 a search limit is exceeded.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

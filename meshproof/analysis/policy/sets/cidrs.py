@@ -1,7 +1,5 @@
 """Convert CIDRs to interval sets for exact set arithmetic."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network

@@ -1,7 +1,5 @@
 """Represent the ports of a Calico rule: numbers, ranges and named ports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Evaluation works on sets of flows, so it detects a rule that is off by one addre
 group can allow a packet. On Azure, the first match by priority decides, and every group must allow the packet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Network
