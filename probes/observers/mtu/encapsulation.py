@@ -51,7 +51,7 @@ from meshproof.probes.observers.routing.kernel import READ_DEVICES
 from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime.agent_client import Operation, column, run_probe
 from meshproof.probes.runtime.mesh import Mesh
-from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+from meshproof.probes.runtime.probe_pods import POD_TTL, ProbePod, ProbeSet, first_on_each_node
 from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
 MAX_PAIRS = 400
@@ -63,7 +63,6 @@ MAX_PACKETS = 4096
 MAX_LEAKED_FLOWS = 16
 """Limit per host on reported unmarked flows with an outer pod address."""
 
-CAPTURE_LIFETIME_S = 30.0
 TIMEOUT_S = 3.0
 TRIES = 3
 COPIES, INTERVAL_S = 3, 0.03
@@ -235,7 +234,7 @@ class _EncapsulationObserver:
             {
                 "op": "capture",
                 "name": self._capture_name,
-                "lifetime": CAPTURE_LIFETIME_S,
+                "lifetime": POD_TTL.total_seconds(),  # the steps take as long as the runner needs
                 "toward": list(toward.values()),
                 "filter": program,
                 "max_packets": MAX_PACKETS + (0 if at_router else packets_per_peer * COPIES * len(self.hosts)),
