@@ -9,7 +9,7 @@ from enum import Enum
 from functools import cache, partial
 from graphlib import TopologicalSorter
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import yaml
 
@@ -20,6 +20,8 @@ from meshproof.model.suggestions import did_you_mean
 from meshproof.model.suites import SUITES, SuiteError, added_suites
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict, not_applicable, not_tested
+
+E = TypeVar("E", bound=Enum)
 
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML can be built without libyaml
 
@@ -339,7 +341,8 @@ def _names(values: Any, known: Collection[str] = ()) -> tuple[str, ...]:
     return tuple(_name(value, known) for value in _typed(list, values))
 
 
-def _member(kind: type[Enum], value: Any) -> Enum:
+def enum_member(kind: type[E], value: Any) -> E:
+    """Return the member with this value. Raises CatalogueError, which lists the valid values."""
     values = [each.value for each in kind]
     if value not in values:
         raise CatalogueError(f"expected one of {', '.join(values)}; found {value!r}")
@@ -362,12 +365,12 @@ _INDEX: _Parsers = {
 _AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}
 _METHOD: _Parsers = {each.name: _text for each in fields(Method)}
 _ENTRY: _Parsers = {
-    "severity": partial(_member, Severity),
-    "level": partial(_member, Level),
-    "layer": partial(_member, Layer),
+    "severity": partial(enum_member, Severity),
+    "level": partial(enum_member, Level),
+    "layer": partial(enum_member, Layer),
     "cni": partial(_names, known=set(map(_cni_name, Cni))),
     "cloud": partial(_name, known=("aws", "azure")),
-    "needs": lambda names: frozenset(_member(Capability, name) for name in _names(names)),
+    "needs": lambda names: frozenset(enum_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
     **dict.fromkeys(("title", "remedy"), _text),
     **dict.fromkeys(("two_regions", "affects_service", "per_path"), partial(_typed, bool)),

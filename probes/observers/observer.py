@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_type_hints
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model.catalogue import CatalogueError, enum_member
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
@@ -99,11 +100,11 @@ def observer(
             raise ValueError(f"{name} is the name of a fixture, or cannot be one")
         if (kind := get_type_hints(function).get("return")) is None:
             raise ValueError(f"{function.__name__} needs a return annotation: the type of its facts")
-        names, known = set(needs), [each.value for each in Capability]
-        if unknown := names.difference(known):
-            raise ValueError(f"needs: expected one of {', '.join(known)}; found {min(unknown)!r}")
+        try:
+            capabilities = frozenset(enum_member(Capability, each) for each in needs)
+        except CatalogueError as error:
+            raise ValueError(f"needs: {error}") from None
         rules = rbac if callable(rbac) else lambda _scope: rbac
-        capabilities = frozenset(map(Capability, names))
         _declared[name] = Family(function, kind, phase, tuple(after), cross_region, needs_database, capabilities, rules)
         return function
 

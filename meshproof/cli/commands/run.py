@@ -1,5 +1,6 @@
 """`meshproof run`: verify an environment."""
 
+from pathlib import Path
 from typing import Any
 
 import click
@@ -26,7 +27,10 @@ def run(arguments: tuple[str, ...], env: str | None, **options: Any) -> None:
     Other options are passed to pytest. The exit code is 0 only if the gate passes.
     """
     if env is None:
-        if not arguments or arguments[0].startswith("-"):
+        if arguments and not arguments[0].startswith("-"):
+            env, arguments = arguments[0], arguments[1:]
+        elif options["rerun_failed"] and not Path(options["rerun_failed"]).is_dir():  # FILE was parsed as its RUN
+            env, options["rerun_failed"] = options["rerun_failed"], ""
+        else:
             raise click.UsageError("Name an environment file or lab:PROFILE, before any pytest option.")
-        env, arguments = arguments[0], arguments[1:]
     exec_pytest({"env": env, **options}, arguments)

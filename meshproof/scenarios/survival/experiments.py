@@ -3,7 +3,7 @@
 Requirements share outages to keep the disruption short. They run back to back, which also tests repeated failover.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -82,8 +82,7 @@ class OutageSelection:
         default, extended = (plan_experiments(fleet.plan, fleet.outage_modes, all_outages=x) for x in (False, True))
         if not self.is_narrow:
             return extended if self.everything else default
-        if self.region not in (None, *(regions := [region.name for region in fleet.plan.regions])):
-            raise ProvisionError("no such region", where=f"--region {self.region}", expected=", ".join(regions))
+        check_region_option(self.region, [region.name for region in fleet.plan.regions])
         known = {each.name: each for each in (*extended, *default) if self.region in (None, each.region)}
         for name in (name for name in self.names if name not in known):
             expected = ", ".join(known) or "--allow-disruption NAME, and a database section"
@@ -93,6 +92,12 @@ class OutageSelection:
         if self.everything:
             return tuple(known.values())
         return tuple(known[f"{each.mode.value}-{self.region}"] for each in default)
+
+
+def check_region_option(region: str | None, regions: Sequence[str]) -> None:
+    """Raise ProvisionError if `--region` is given, and is not one of `regions`."""
+    if region not in (None, *regions):
+        raise ProvisionError("no such region", where=f"--region {region}", expected=", ".join(regions))
 
 
 def plan_experiments(plan: Plan, modes: Iterable[OutageMode], *, all_outages: bool) -> tuple[Experiment, ...]:

@@ -57,9 +57,27 @@ def test_run_replaces_itself_with_pytest(environment, monkeypatch):
 
 
 @pytest.mark.parametrize(
+    ("arguments", "environment", "earlier"),
+    [
+        ("--rerun-failed a.yaml", "a.yaml", ""),
+        ("--rerun-failed lab:aws-calico -k bgp", "lab:aws-calico", ""),
+        ("a.yaml --rerun-failed", "a.yaml", ""),
+        ("--rerun-failed reports/latest a.yaml", "a.yaml", "reports/latest"),
+    ],
+)
+def test_rerun_failed_does_not_take_the_environment_for_a_run(arguments, environment, earlier, monkeypatch):
+    command = []
+    monkeypatch.setenv("PYTEST_ADDOPTS", "")
+    monkeypatch.setattr(os, "execv", lambda _, argv: command.extend(argv))
+    main(["run", *arguments.split()])
+    assert {f"--env={environment}", f"--rerun-failed={earlier}"} <= set(command)
+
+
+@pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [
         (["run"], 4, "Name an environment file"),
+        (["run", "--rerun-failed", "."], 4, "Name an environment file"),
         (["replay", "nowhere"], 4, "does not exist"),
         (["validate", "nowhere.yaml"], 4, "nowhere.yaml"),
         (["validate", MINIMAL], 4, "kubeconfig"),
