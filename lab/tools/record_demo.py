@@ -6,7 +6,7 @@ python -m meshproof.lab.tools.record_demo
 import tempfile
 from pathlib import Path
 
-from meshproof.cli.commands.demo import RECORDING
+from meshproof.cli.commands.run import RECORDING
 from meshproof.lab.faults import CATALOGUES
 from meshproof.lab.faults.control import wait_for
 from meshproof.lab.faults.model import PlantedFault

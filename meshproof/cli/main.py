@@ -48,6 +48,13 @@ COMMANDS = {
     "Shell": {"completion": "Print the completion script for bash, zsh or fish."},
 }
 """Summaries by help section and command. Command `a-b` is the function `a_b` in `meshproof.cli.commands.a_b`."""
+SHARED_MODULES = {
+    "access": ("rbac", "kubeconfig"),
+    "provisioning": ("plan", "up", "status", "down", "reap"),
+    "results": ("report", "diff", "sign", "verify", "upload"),
+    "run": ("run", "replay", "demo"),
+}
+"""The commands that are in a module of another name, by that name."""
 
 
 def _add_suites(_context: click.Context, _option: click.Parameter, folders: Sequence[Path]) -> None:
@@ -79,7 +86,8 @@ class LazyGroup(click.Group):
         name, command, remaining = super().resolve_command(ctx, args)
         if name is not None:
             identifier = name.replace("-", "_")
-            command = getattr(import_module(f"meshproof.cli.commands.{identifier}"), identifier)
+            module = next((module for module, names in SHARED_MODULES.items() if name in names), identifier)
+            command = getattr(import_module(f"meshproof.cli.commands.{module}"), identifier)
             for each in command.commands.values() if isinstance(command, click.Group) else [command]:
                 if _SUITE not in each.params:
                     each.params.append(_SUITE)

@@ -13,7 +13,7 @@ import pytest
 import yaml
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshproof.cli.commands import down, up  # noqa: F401 - imported before any fork, so that no child has to
+from meshproof.cli.commands import provisioning  # noqa: F401 - imported before any fork, so that no child has to
 from meshproof.cli.main import main
 from meshproof.provision.cloud import ec2
 from meshproof.provision.environment.file import load_environment

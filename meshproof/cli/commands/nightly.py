@@ -11,8 +11,7 @@ from typing import Any
 
 import click
 
-from meshproof.cli.commands.sign import sign
-from meshproof.cli.commands.upload import upload
+from meshproof.cli.commands.results import sign, upload
 from meshproof.cli.pytest_runner import PASS_THROUGH, pytest_command
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.provider import resolve_environment

@@ -1,4 +1,4 @@
-"""`meshproof run`: verify an environment."""
+"""`meshproof run`, `replay` and `demo`: verify an environment, a recording, or the bundled one of a broken mesh."""
 
 from pathlib import Path
 from typing import Any
@@ -6,6 +6,8 @@ from typing import Any
 import click
 
 from meshproof.cli.pytest_runner import OUTAGE_OPTIONS, PASS_THROUGH, REPORT_OPTIONS, exec_pytest
+
+RECORDING = Path(__file__).parents[2] / "demo"
 
 
 @click.command(context_settings=PASS_THROUGH, params=[*REPORT_OPTIONS, *OUTAGE_OPTIONS])
@@ -34,3 +36,24 @@ def run(arguments: tuple[str, ...], env: str | None, **options: Any) -> None:
         else:
             raise click.UsageError("Name an environment file or lab:PROFILE, before any pytest option.")
     exec_pytest({"env": env, **options}, arguments)
+
+
+@click.command(context_settings=PASS_THROUGH, params=[*REPORT_OPTIONS])
+@click.argument("directory", type=click.Path(exists=True, file_okay=False))
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[PYTEST_OPTION]...")
+def replay(directory: str, arguments: tuple[str, ...], **options: Any) -> None:
+    """Evaluate the facts in DIRECTORY again, without contacting a cluster.
+
+    DIRECTORY is a report directory, or was written by `meshproof run --record`.
+    """
+    exec_pytest({"replay": directory, **options}, arguments)
+
+
+@click.command(params=[*REPORT_OPTIONS])
+def demo(**options: Any) -> None:
+    """Evaluate a recording of a lab in which one node rejects a BGP route, and write the reports.
+
+    This needs no cluster, no lab and no privileges. The exit code is 1, as for any run that finds a violation.
+    """
+    click.echo("This demo is meant to fail: in the recorded lab, one node rejects a BGP route.")
+    exec_pytest({"replay": str(RECORDING), **options}, ["-m", "not disruptive"])

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 
+import click
 import pytest
 
 from meshproof.cli.main import cli, main
@@ -16,11 +17,14 @@ from tests.paths import ROOT
 MINIMAL = str(ROOT / "examples/environments/minimal.yaml")
 
 
-@pytest.mark.parametrize(
-    "module", sorted((ROOT / "meshproof/cli/commands").glob("[a-z]*.py")), ids=lambda path: path.stem
-)
-def test_every_command_has_help_and_documentation(module):
-    name = module.stem.replace("_", "-")
+def test_every_module_has_a_listed_command():
+    modules = {cli.resolve_command(click.Context(cli), [name])[1].callback.__module__ for name in cli.commands}
+    files = (ROOT / "meshproof/cli/commands").glob("[a-z]*.py")
+    assert modules == {f"meshproof.cli.commands.{path.stem}" for path in files}
+
+
+@pytest.mark.parametrize("name", sorted(cli.commands))
+def test_every_command_has_help_and_documentation(name):
     assert main([name, "--help"]) == 0
     assert f"`{name}" in (ROOT / "docs/reference/cli.md").read_text()
 

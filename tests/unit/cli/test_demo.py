@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from meshproof.cli.commands.demo import RECORDING
+from meshproof.cli.commands.run import RECORDING
 from meshproof.cli.coverage import predict_coverage
 from meshproof.model.fleet import Fleet
 from meshproof.storage.facts import read_facts

@@ -1,0 +1,207 @@
+"""`meshproof rbac` and `kubeconfig`: the verifier's ServiceAccount, roles, admission policy and expiring tokens.
+
+These commands set up the verifier, and so need more permissions than it has.
+"""
+
+import re
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from http import HTTPStatus
+from pathlib import Path
+
+import click
+import yaml
+
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.config import read_kubeconfig
+from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.model.fleet import ClusterHandle
+from meshproof.model.section import adapter
+from meshproof.model.tier import Tier
+from meshproof.model.values import Duration
+from meshproof.probes.preflight import agents_namespace, roles
+from meshproof.probes.runtime import rbac as manifest
+from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT
+from meshproof.provision.connection import connected
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.files import write_secret
+from meshproof.provision.provider import allow_disruption
+from meshproof.provision.providers.attach import cluster_handles, planned_fleet
+
+kubeconfig_option = click.option(
+    "--kubeconfig",
+    "kubeconfig_path",
+    type=click.Path(path_type=Path),
+    help="An administrator's kubeconfig with the contexts of FILE.  [default: as for a run]",
+)
+
+_NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
+
+HEADER = b"# Written by `meshproof kubeconfig`. Run that command again to renew the tokens.\n"
+MIN_LIFETIME, MAX_LIFETIME = timedelta(minutes=10), timedelta(days=30)
+"""The API server issues no token for less than the minimum."""
+
+
+@contextmanager
+def administrator(handle: ClusterHandle) -> Iterator[Cluster]:
+    """Yield a client. Its errors leave the block as ProvisionError."""
+    with connected(handle) as cluster:
+        try:
+            yield cluster
+        except ApiError as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            raise ProvisionError(
+                "this command needs a cluster administrator",
+                where=cluster.description,
+                observed=error.reason,
+                remedy="name an administrator's kubeconfig with --kubeconfig",
+            ) from None
+
+
+def _account(_context: click.Context, _parameter: click.Parameter, value: str | None) -> tuple[str, str] | None:
+    if value is None:
+        return None
+    if not (match := re.fullmatch(rf"({_NAMESPACE}):([a-z0-9.-]+)", value)):
+        raise click.BadParameter("expected NAMESPACE:NAME, such as meshproof-nightly:runner")
+    return match[1], match[2]
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--apply", is_flag=True, help="Apply it to the clusters, and revoke the roles that it no longer has.")
+@click.option("--region", metavar="NAME", help="Only this cluster. Needed to print a manifest that differs by region.")
+@click.option("--disruption", is_flag=True, help="Use the tier disruption, which `run --allow-disruption` needs.")
+@click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
+@click.option("--no-admission-policy", is_flag=True, help="Omit the policy that admits only the probe pods.")
+@click.option(
+    "--serviceaccount",
+    metavar="NAMESPACE:NAME",
+    callback=_account,
+    help="Bind the roles to this ServiceAccount too, such as that of the CronJob.",
+)
+@kubeconfig_option
+def rbac(
+    file: Path,
+    apply: bool,
+    region: str | None,
+    disruption: bool,
+    no_namespace: bool,
+    no_admission_policy: bool,
+    serviceaccount: tuple[str, str] | None,
+    kubeconfig_path: Path | None,
+) -> None:
+    """Print the ServiceAccount, roles and admission policy for the tier and the features of FILE.
+
+    Its header says what the ServiceAccount can do. No cluster is contacted without --apply.
+    """
+    environment = load_environment(file, kubeconfigs=False)
+    fleet = planned_fleet(environment)
+    if disruption:
+        fleet = allow_disruption(fleet, fleet.plan.name)
+    choices = f"one of {', '.join(each.region for each in fleet.clusters)}"
+    handles = [each for each in cluster_handles(environment, kubeconfig_path) if region in (None, each.region)]
+    if not handles:
+        raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
+
+    def objects(region: str, agents: str | None = None) -> list[KubeObject]:
+        granted = roles(fleet, region, agents)
+        return [
+            *(() if no_namespace else [manifest.probe_namespace(fleet)]),
+            *(() if no_admission_policy else manifest.admission_objects(fleet, granted, serviceaccount)),
+            *manifest.rbac_objects(fleet, granted, serviceaccount),
+        ]
+
+    warning = list(_warning(fleet.tier, restricted=not no_admission_policy))
+    if not apply:
+        first, *others = (objects(each.region) for each in handles)
+        if any(each != first for each in others):
+            raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
+        click.echo("\n".join(f"# {line}" for line in warning))
+        click.echo(yaml.safe_dump_all(first, sort_keys=False, explicit_start=True, width=120), nl=False)
+        return
+    click.echo("\n".join(warning))
+    for handle in handles:
+        with administrator(handle) as cluster:
+            if not (no_admission_policy or manifest.serves_admission_policies(cluster)):
+                raise ProvisionError(
+                    "the API server has no ValidatingAdmissionPolicy",
+                    where=handle.region,
+                    expected="Kubernetes 1.30 or later",
+                    remedy="pass --no-admission-policy",
+                )
+            agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
+            deleted = manifest.apply(cluster, fleet.probe_namespace, applied := objects(handle.region, agents))
+        click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
+
+
+def _warning(tier: Tier, *, restricted: bool) -> Iterator[str]:
+    yield f"WARNING: At the tier {tier}, anyone who has the verifier's token can:"
+    yield from (f"  - {each.grants}" for each in Tier if each <= tier)
+    if tier >= Tier.PROBES and not restricted:
+        yield "Without the admission policy, they can create any pod where probes run, and exec into any pod there."
+
+
+def _lifetime(_context: click.Context, _parameter: click.Parameter, value: str) -> timedelta:
+    try:
+        lifetime: timedelta = adapter(Duration).validate_python(value)
+    except ValueError:
+        lifetime = timedelta()
+    if not MIN_LIFETIME <= lifetime <= MAX_LIFETIME:
+        raise click.BadParameter(f"expected a duration from 10m to 720h, not {value!r}")
+    return lifetime
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), default="verifier.kubeconfig", help="The file."
+)
+@click.option("--duration", default="8h", callback=_lifetime, help="The tokens' lifetime, from 10m to 720h.")
+@kubeconfig_option
+def kubeconfig(file: Path, output: Path, duration: timedelta, kubeconfig_path: Path | None) -> None:
+    """Write a kubeconfig for the ServiceAccount of `meshproof rbac`, with a context for each region of FILE.
+
+    Its tokens expire, and only you can read it. An existing file is replaced only if this command wrote it.
+    """
+    if output.exists() and not (output.is_file() and output.read_bytes().startswith(HEADER)):
+        raise ProvisionError(f"{output} was not written by this command", remedy="name another file with --output")
+    environment = load_environment(file, kubeconfigs=False)
+    clusters, users, contexts, expiries = [], [], [], []
+    for handle in cluster_handles(environment, kubeconfig_path):
+        with administrator(handle) as cluster:
+            token = _request_token(cluster, environment.probes.namespace, duration)
+            source = read_kubeconfig(handle.kubeconfig).cluster(handle.context)
+        settings = {
+            "server": source.server,
+            "certificate-authority-data": b64encode(cluster.ca_bundle.encode()).decode(),
+            "tls-server-name": source.tls_server_name,
+            "proxy-url": source.proxy_url,
+        }
+        name = handle.context
+        clusters.append({"name": name, "cluster": {key: value for key, value in settings.items() if value}})
+        users.append({"name": name, "user": {"token": token["token"]}})
+        contexts.append({"name": name, "context": {"cluster": name, "user": name}})
+        expiries.append(token["expirationTimestamp"])  # an API server may shorten the lifetime
+    document = {"apiVersion": "v1", "kind": "Config", "clusters": clusters, "users": users, "contexts": contexts}
+    write_secret(output, HEADER + yaml.safe_dump(document, sort_keys=False).encode())
+    named = environment.kubeconfig or any(region.kubeconfig for region in environment.regions)
+    usage = f"Name it in the kubeconfig keys of {file}" if named else f"Use it with KUBECONFIG={output}"
+    click.echo(f"Wrote {output}, which expires at {min(expiries)}. {usage}.", err=True)
+
+
+def _request_token(cluster: Cluster, namespace: str, lifetime: timedelta) -> KubeObject:
+    """Return the status of a TokenRequest. Raises ApiError, or ProvisionError if the ServiceAccount is missing."""
+    spec = {"expirationSeconds": int(lifetime.total_seconds())}
+    request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
+    path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{VERIFIER_ACCOUNT}/token"
+    with suppress_status(HTTPStatus.NOT_FOUND):
+        return dict(cluster.create(path, request)["status"])
+    raise ProvisionError(
+        f"ServiceAccount {namespace}/{VERIFIER_ACCOUNT} does not exist",
+        where=cluster.region,
+        remedy="run `meshproof rbac FILE --apply` first",
+    )

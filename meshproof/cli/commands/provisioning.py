@@ -1,0 +1,142 @@
+"""`meshproof plan`, `up`, `status`, `down` and `reap`: preview, create, describe and delete environments."""
+
+import json
+import os
+import shlex
+import sys
+from collections import Counter
+from dataclasses import asdict
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from meshproof.cli.output import echo_tables, json_option
+from meshproof.model.values import serialize_memory
+from meshproof.provision.addons.stage import check_addons, check_node_counts
+from meshproof.provision.cloud.tags import EXPIRES_TAG
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.sections.provider import CloudSettings
+from meshproof.provision.errors import CompoundError, ProvisionError
+from meshproof.provision.infrastructure.cost import describe_cost
+from meshproof.provision.outages.journaled import interrupt_on_termination
+from meshproof.provision.pipeline import ADDONS, Pipeline
+from meshproof.provision.provider import STAGES
+from meshproof.provision.steps import ProgressLog
+
+
+@click.command()
+@click.argument("file", type=click.Path())
+def plan(file: str) -> None:
+    """Show the resources that `up FILE` would create, and their estimated cost. Needs no credentials."""
+    pipeline = _load_pipeline(file)
+    check_addons(pipeline.environment)
+    check_node_counts(pipeline.environment)
+    settings, planned = pipeline.settings, pipeline.plan
+    fields = {
+        "name": planned.name,
+        "provider": settings.kind,
+        "kubernetes": f"{settings.distribution.value} {settings.kubernetes_version}, {planned.cni.value}",
+    }
+    if isinstance(settings, CloudSettings):
+        fields["machines"] = f"{pipeline.node_count} x {settings.machine_type}, {serialize_memory(settings.disk)} disk"
+        fields["open to"] = ", ".join(map(str, planned.underlay.administrators))
+        fields["cost"] = describe_cost(settings, pipeline.node_count)
+    regions = {
+        each.name: f"{each.node_count} nodes in {each.node_cidr}, pods {each.pod_cidr}, services {each.service_cidr}"
+        for each in planned.regions
+    }
+    echo_tables(fields, regions, pipeline.infrastructure.planned())
+
+
+@click.command()
+@click.argument("file", type=click.Path())
+@click.option("--until", type=click.Choice(STAGES), default=STAGES[-1], help="The last stage to run.")
+def up(file: str, until: str) -> None:
+    """Create or resume the environment of FILE. It remains until `down`, even if a stage fails."""
+    pipeline = _load_pipeline(file)
+    resume, delete = (f"meshproof {verb} {shlex.quote(file)}" for verb in ("up", "down"))
+    with pipeline.state.locked(), interrupt_on_termination():
+        run = pipeline.begin(keep=True, until=until)
+        advice = f"the partial environment still exists: `{resume}` resumes, `{delete}` deletes it"
+        try:
+            pipeline.up(run, until)
+        except ProvisionError as error:
+            raise CompoundError(f"{run.environment} is incomplete", [error, ProvisionError(advice)]) from error
+        except KeyboardInterrupt:
+            sys.stderr.write(f"interrupted; {advice}\n")
+            raise
+    verify = f"meshproof run {shlex.quote(file)} --allow-disruption {run.environment}"
+    fields = {"name": run.environment, "completed": until, "expires": run.expires, "kubeconfig": _kubeconfig(pipeline)}
+    echo_tables(fields, _node_addresses(pipeline), {"next": verify if until == ADDONS else resume, "delete": delete})
+
+
+@click.command()
+@click.argument("file", type=click.Path())
+@json_option
+def status(file: str, as_json: bool) -> None:
+    """Show the state, nodes and cloud resources of the environment of FILE."""
+    pipeline = _load_pipeline(file)
+    resources, run = pipeline.resources(), pipeline.state.read_run()
+    local = run is not None and any(each.run == run.id for each in resources)
+    state = "no local state" if resources else "absent"
+    if run and local:
+        state = "provisioned" if run.ready else "incomplete"
+    fields = {
+        "name": pipeline.plan.name,
+        "state": state,
+        "run": ", ".join(sorted({each.run for each in resources})),
+        "expires": max((each.tags.get(EXPIRES_TAG, "") for each in resources), default=""),
+        "kubeconfig": _kubeconfig(pipeline) if local else "",
+        "outage": pipeline.journal.summary,
+        "logs": str(pipeline.state.logs),
+    }
+    if as_json:
+        nodes = [asdict(node) for node in pipeline.state.read_nodes() if local]
+        click.echo(json.dumps({**fields, "nodes": nodes, "resources": [asdict(each) for each in resources]}, indent=2))
+        return
+    if resources and isinstance(pipeline.settings, CloudSettings):
+        fields["cost"] = describe_cost(pipeline.settings, pipeline.node_count)
+    counts = Counter(f"{each.kind} {each.state}" for each in resources)
+    echo_tables(fields, _node_addresses(pipeline) if local else {}, counts)
+
+
+@click.command()
+@click.argument("file", type=click.Path())
+def down(file: str) -> None:
+    """Delete every resource that is tagged as part of the environment of FILE."""
+    pipeline = _load_pipeline(file)
+    with pipeline.state.locked(), interrupt_on_termination():
+        deleted = Counter(each.kind for each in pipeline.down())
+    echo_tables(deleted, {pipeline.plan.name: "removed; nothing is left" if deleted else "nothing to remove"})
+
+
+@click.command()
+@click.argument("file", type=click.Path())
+@click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
+def reap(file: str, dry_run: bool) -> None:
+    """Delete every expired environment in the cloud account and regions of FILE."""
+    with interrupt_on_termination():
+        expired = _load_pipeline(file).reap(datetime.now(UTC), dry_run=dry_run)
+    verb = "would delete" if dry_run else "deleted"
+    lines = (f"{verb} {r.region} {r.kind} {r.id} ({r.environment}, expired {r.tags[EXPIRES_TAG]})" for r in expired)
+    click.echo("\n".join(lines) or "nothing has expired")
+
+
+def _load_pipeline(file: str) -> Pipeline:
+    """Load the pipeline. Raises ProvisionError if the file is invalid or its provider has nothing to provision."""
+    path = Path(os.path.expanduser(file))  # noqa: PTH111 - Path.expanduser raises for an unknown ~USER
+    if not path.suffix and not path.is_file():
+        raise ProvisionError("no such environment file", where=file, remedy="for a lab, see `meshproof lab --help`")
+    return Pipeline(load_environment(path, kubeconfigs=False), ProgressLog())
+
+
+def _kubeconfig(pipeline: Pipeline) -> str:
+    """Return the value for $KUBECONFIG."""
+    paths = (pipeline.state.kubeconfig(region.name) for region in pipeline.plan.regions)
+    return os.pathsep.join(str(path) for path in paths if path.exists())
+
+
+def _node_addresses(pipeline: Pipeline) -> dict[str, str]:
+    """Return the private and SSH addresses of each node, by REGION/NAME."""
+    return {f"{n.region}/{n.name}": f"{n.private_address:<16} {n.address}" for n in pipeline.state.read_nodes()}

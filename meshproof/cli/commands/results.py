@@ -1,0 +1,112 @@
+"""`meshproof report`, `diff`, `sign`, `verify` and `upload`: work with the folder of a finished run."""
+
+from pathlib import Path
+
+import click
+
+from meshproof.cli.output import StatusLine, json_option
+from meshproof.provision.extras import require_extra
+from meshproof.reporting.allure.page import build_allure
+from meshproof.reporting.drift import compare_runs, format_drift
+from meshproof.reporting.integrity import (
+    ALLURE_PAGE,
+    CHECKSUMS,
+    SIGNATURE,
+    covers_environment,
+    sign_checksums,
+    verify_checksums,
+    verify_signature,
+)
+from meshproof.reporting.loader import load_run
+from meshproof.reporting.s3 import upload_run
+from meshproof.reporting.writer import JUNIT, RENDERERS, restore_reports
+from meshproof.storage.run_folder import ENVIRONMENT
+from meshproof.storage.serialization import to_json
+
+
+@click.command()
+@click.argument("folder", metavar="[RUN]", default="reports/latest", type=click.Path(path_type=Path))
+@click.option("--allure/--no-allure", default=True, help="Build the Allure report. Needs Node.js 20 or later, and npm.")
+@click.option("--exit-zero", is_flag=True, help="Exit with 0 if the reports were written, even if the run failed.")
+def report(folder: Path, allure: bool, exit_zero: bool) -> int:
+    """Build the Allure report of the folder RUN (default: reports/latest), and restore its other reports.
+
+    No check runs and no cluster is contacted. The exit code is that of the run, or 4 if the folder is damaged or a
+    report cannot be written.
+    """
+    run = load_run(folder)
+    click.echo(run.compliance.summary)
+    restore_reports(run)
+    for name in (*RENDERERS, JUNIT.name):
+        if (folder / name).exists():
+            click.echo(folder / name)
+    if allure:
+        with StatusLine("Allure") as status:
+            status.stage("building (the first build installs it with npm)")
+            build_allure(run)
+        click.echo(folder / ALLURE_PAGE)
+    return 0 if exit_zero else run.compliance.run.exit
+
+
+@click.command()
+@click.argument("before", type=click.Path(path_type=Path))
+@click.argument("after", type=click.Path(path_type=Path))
+@json_option
+def diff(before: Path, after: Path, as_json: bool) -> int:
+    """Show what changed between two run folders. "!" marks a regression.
+
+    The exit code is 0 without drift, 1 with drift, and 4 if a folder is damaged.
+    """
+    runs = load_run(before), load_run(after)
+    first, second = (run.compliance.environment.name for run in runs)
+    if first != second:
+        click.echo(f"warning: comparing different environments, {first} and {second}", err=True)
+    drift = compare_runs(*runs)
+    click.echo(to_json(drift).strip() if as_json else "\n".join(format_drift(drift)))
+    return int(bool(drift.changes))
+
+
+@click.command()
+@click.argument("run", type=click.Path(path_type=Path))
+@click.option(
+    "--key", required=True, type=click.Path(path_type=Path), help="A private SSH key, or a public key in ssh-agent."
+)
+def sign(run: Path, key: Path) -> None:
+    """Sign the SHA256SUMS of the run folder RUN with `ssh-keygen -Y`. A modified folder is rejected."""
+    sign_checksums(run, key)
+    click.echo(f"signed: {run / SIGNATURE}")
+
+
+@click.command()
+@click.argument("run", type=click.Path(path_type=Path))
+@click.option(
+    "--allowed-signers",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Require a signature by a key in this file; see ALLOWED SIGNERS in ssh-keygen(1).",
+)
+def verify(run: Path, allowed_signers: Path | None) -> None:
+    """Check that no file of the run folder RUN was modified, removed or added.
+
+    The exit code is 0 if the folder is intact, whatever its gate result, and otherwise 4.
+    """
+    signer = "The signature was NOT checked: pass --allowed-signers." if (run / SIGNATURE).exists() else "Not signed."
+    if allowed_signers:
+        signer = verify_signature(run, allowed_signers)
+    names = verify_checksums(run)
+    click.echo(f"{len(names)} files match {CHECKSUMS}.\n{signer}")
+    if (run / ALLURE_PAGE).exists():
+        click.echo(f"{ALLURE_PAGE} is not covered; `meshproof report` rebuilds it.")
+    if any((run / ENVIRONMENT).glob("*")) and not covers_environment(names):
+        click.echo(f"{ENVIRONMENT}/ is not covered, and can contain private keys.")
+
+
+@click.command()
+@click.argument("run", type=click.Path(path_type=Path))
+@click.argument("url", metavar="s3://BUCKET[/PREFIX]")
+def upload(run: Path, url: str) -> None:
+    """Upload the run folder RUN to PREFIX/RUN_ID/. A modified folder is rejected.
+
+    Credentials, region and endpoint (AWS_ENDPOINT_URL_S3) are found as by the AWS CLI.
+    """
+    require_extra("aws")
+    click.echo(f"uploaded: {upload_run(run.resolve(), url)}")
