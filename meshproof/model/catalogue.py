@@ -85,6 +85,7 @@ class Requirement:
     layer: Layer
     method: Method
     remedy: str
+    cni_remedy: Mapping[str, str] = field(default_factory=dict)
     level: Level = Level.MUST
     cni: tuple[str, ...] = ()
     cloud: str = ""
@@ -101,10 +102,10 @@ class Requirement:
     higher_layer_effects: frozenset[str] = frozenset()
     direct_effects: frozenset[str] = frozenset()
 
-    def with_remedy(self, verdict: Verdict) -> Verdict:
-        """Return the verdict, with this entry's remedy if it is violated and its check gave none."""
+    def with_remedy(self, verdict: Verdict, cni: Cni) -> Verdict:
+        """Return the verdict, with this entry's remedy for that CNI if it is violated and its check gave none."""
         if verdict.outcome is Outcome.VIOLATED and not verdict.remedy:
-            return replace(verdict, remedy=self.remedy)
+            return replace(verdict, remedy=f"{self.remedy} {self.cni_remedy.get(_cni_name(cni), '')}".rstrip())
         return verdict
 
     def skip_verdict(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:
@@ -369,6 +370,7 @@ _ENTRY: _Parsers = {
     "level": partial(enum_member, Level),
     "layer": partial(enum_member, Layer),
     "cni": partial(_names, known=set(map(_cni_name, Cni))),
+    "cni_remedy": lambda data: _fields(data, dict.fromkeys(map(_cni_name, Cni), _text), ()),
     "cloud": partial(_name, known=("aws", "azure")),
     "needs": lambda names: frozenset(enum_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),

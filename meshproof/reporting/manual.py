@@ -10,6 +10,8 @@ def requirement_page(requirement: Requirement) -> str:
     method = requirement.method
     conditions = {"Met": method.met, "Violated": method.violated, "Inconclusive": method.inconclusive}
     blocks += ["## Method", method.observation, _bullets(conditions), "## Remedy", requirement.remedy]
+    if by_cni := {cni.capitalize(): text for cni, text in requirement.cni_remedy.items()}:
+        blocks.append(_bullets(by_cni))
     return "\n\n".join([*blocks, "## Diagnosis", _diagnosis(requirement)]) + "\n"
 
 

@@ -96,9 +96,12 @@ requirements:
       met: No attempt is accepted, and each kind is rejected from at least one region whose control passed.
       violated: An unauthorized client is accepted.
       inconclusive: A probe failed to run, or one kind of attempt has no rejection with a passing control.
-    remedy: >-
-      With Cilium, require mTLS by running etcd with `--client-cert-auth` and `--trusted-ca-file`. With Calico, remove
-      write permissions from `system:anonymous` and `system:unauthenticated`, and check the API server's client CA.
+    remedy: Require client authentication at the datastore.
+    cni_remedy:
+      calico: >-
+        Remove write permissions from `system:anonymous` and `system:unauthenticated`, and check the API server's client
+        CA.
+      cilium: Run etcd with `--client-cert-auth` and `--trusted-ca-file`.
     layer: control
     affects_service: false
     # Wrong authentication or authorization settings can also lock out remote clusters.
@@ -119,8 +122,11 @@ requirements:
       inconclusive: No certificate was received, or the trusted CAs could not be read.
     remedy: >-
       Check `regions[].cluster_name` in the environment file. If the file is correct, reissue the server certificate
-      from a CA that the remote clusters trust, with the configured host name as a SAN. With Cilium, install all
-      clusters with the same `cilium-ca` Secret, or add each cluster's CA certificate to the CA bundles of the others.
+      from a CA that the remote clusters trust, with the configured host name as a SAN.
+    cni_remedy:
+      cilium: >-
+        Install all clusters with the same `cilium-ca` Secret, or add each cluster's CA certificate to the CA bundles of
+        the others.
     layer: control
     causes: [session-loss]
 
@@ -142,9 +148,11 @@ requirements:
       violated: A planned cluster is missing or lacks one of these, or an unplanned cluster is configured.
       inconclusive: A cluster's configurations could not be read, or Typha's log does not mention the connection.
     remedy: >-
-      Check `regions[].cluster_name` in the environment file. If the file is correct, correct the Helm value
-      `clustermesh.config.clusters` or the RemoteClusterConfigurations. Restore missing credentials in the Cluster Mesh
-      Secrets or in the access Secret of the RemoteClusterConfiguration.
+      Check `regions[].cluster_name` in the environment file. If the file is correct, correct the list of remote
+      clusters and restore missing credentials.
+    cni_remedy:
+      calico: They are in the RemoteClusterConfigurations and their access Secrets.
+      cilium: They are in the Helm value `clustermesh.config.clusters` and the Cluster Mesh Secrets.
     layer: control
     causes: [session-loss]
 
@@ -263,10 +271,12 @@ requirements:
       inconclusive: >-
         A node could not be queried or reports no sessions, the BGP configuration could not be read, or a health probe
         is pending or outdated.
-    remedy: >-
-      Check the CNI agent on the peer node, then the path to it, which must allow TCP 179 for Calico, or ICMP, TCP 4240
-      and the tunnel port for Cilium. Declare an intended peer with a BGPPeer, and remove any other from BIRD's
-      configuration.
+    remedy: Check the CNI agent on the peer node, then the path to it.
+    cni_remedy:
+      calico: >-
+        The path must allow TCP 179. Declare an intended peer with a BGPPeer, and remove any other from BIRD's
+        configuration.
+      cilium: The path must allow ICMP, TCP 4240 and the tunnel port.
     layer: policy  # end-to-end probes, like NET-POD; session for an undeclared peer
     symptom_of: [pod-traffic-loss]
     causes: [NET-ROUTE-016]
@@ -309,10 +319,12 @@ requirements:
       inconclusive: >-
         Services or backends could not be read, the test Service could not be created, or no remote cluster is connected
         and reachable.
-    remedy: >-
-      Create and share the Service under the same name and namespace in every cluster. With Cilium, verify that Cilium
-      rather than kube-proxy handles ClusterIPs. Remove the global or federation annotation from Services in database
-      namespaces.
+    remedy: Create and share the Service under the same name and namespace in every cluster.
+    cni_remedy:
+      calico: Remove the federation annotation from Services in database namespaces.
+      cilium: >-
+        Verify that Cilium rather than kube-proxy handles ClusterIPs. Remove the global annotation from Services in
+        database namespaces.
     layer: service
     symptom_of: [slow-convergence, pod-traffic-loss]
 

@@ -24,9 +24,12 @@ requirements:
         of two regions.
     remedy: >-
       Check `underlay.path_mtu` and `cni.encapsulation` in the environment file. If the file is correct, restore the
-      interface MTU of a node that the finding names. Otherwise set Calico's MTU to the lowest underlay PMTU minus the
-      overhead (20 bytes for IP-in-IP, 50 for VXLAN), or Cilium's `MTU` to that PMTU itself, and restart the pods. For
-      WireGuard with Cilium before 1.15, set `cni.overhead: 60` in the file.
+      interface MTU of a node that the finding names. Otherwise correct the CNI's MTU and restart the pods.
+    cni_remedy:
+      calico: >-
+        The MTU is the lowest underlay PMTU minus the overhead: 20 bytes for IP-in-IP, 50 for VXLAN.
+      cilium: >-
+        `MTU` is the lowest underlay PMTU itself. For WireGuard before Cilium 1.15, set `cni.overhead: 60` in the file.
     layer: mtu
     per_path: true
     causes: [database-outage]
@@ -61,9 +64,12 @@ requirements:
         A probe failed, a pair of regions was not probed, or no packet size got a reply. With cloud facts, also if an
         instance or security group is missing.
     remedy: >-
-      Lower Calico's MTU to the reported PMTU, or Cilium's `MTU` to that plus the overhead, and restart the pods.
-      Alternatively, raise the MTU of the limiting hop. Allow ICMP
-      type 3 code 4 along the path.
+      Lower the CNI's MTU and restart the pods, or raise the MTU of the limiting hop. Allow ICMP type 3 code 4 along the
+      path.
+    cni_remedy:
+      calico: The MTU is the reported PMTU.
+      cilium: >-
+        `MTU` is the reported PMTU plus the overhead.
     layer: mtu
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -139,8 +145,11 @@ requirements:
         `underlay.cloud` is `azure`, which drops it.
       inconclusive: A cluster's pools or some of the datapaths could not be read, or a cluster has neither.
     remedy: >-
-      Check `cni.encapsulation` in the environment file. If the file is correct, configure the same `ipipMode` and
-      `vxlanMode` (Calico), or `routing-mode` and `tunnel-protocol` (Cilium), in all clusters. On Azure, use VXLAN.
+      Check `cni.encapsulation` in the environment file. If the file is correct, configure the same encapsulation in all
+      clusters. On Azure, use VXLAN.
+    cni_remedy:
+      calico: The settings are `ipipMode` and `vxlanMode`.
+      cilium: The settings are `routing-mode` and `tunnel-protocol`.
     layer: encapsulation
     causes: [pod-traffic-loss]
 
@@ -215,9 +224,10 @@ requirements:
       inconclusive: >-
         A node was not probed, a capture failed or overflowed, a probe got no reply, no encrypted packet was captured,
         or node addresses are themselves routed through the WireGuard device.
-    remedy: >-
-      Check `cni.encryption` in the environment file. If the file is correct, enable encryption in every cluster, with
-      `wireguardEnabled` in FelixConfiguration (Calico) or the Helm value `encryption.enabled` (Cilium).
+    remedy: Check `cni.encryption` in the environment file. If the file is correct, enable encryption in every cluster.
+    cni_remedy:
+      calico: Set `wireguardEnabled` in FelixConfiguration.
+      cilium: Set the Helm value `encryption.enabled`.
     layer: encapsulation
     per_path: true
     affects_service: false

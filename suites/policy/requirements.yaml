@@ -283,9 +283,10 @@ requirements:
         as a /32.
       inconclusive: >-
         A source or the pods could not be read, or federation is the only source and has no status in Typha's log.
-    remedy: >-
-      Federate the endpoints (RemoteClusterConfiguration, Cluster Mesh), or maintain labelled GlobalNetworkSets of the
-      remote database pods in each cluster.
+    remedy: Make the database pods of the other clusters known to each cluster's policies.
+    cni_remedy:
+      calico: Federate the endpoints with RemoteClusterConfigurations, or maintain labelled GlobalNetworkSets of them.
+      cilium: Connect the clusters with Cluster Mesh.
     layer: policy
     symptom_of: [route-loss]
     causes: [database-outage]

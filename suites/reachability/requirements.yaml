@@ -45,9 +45,11 @@ requirements:
       violated: A listener reports a node IP or any other address.
       inconclusive: A probe pod is missing, an agent failed, or a probe yielded no source address.
     remedy: >-
-      Exclude the remote pod CIDRs from masquerading. With Calico, add a disabled IPPool for each. Otherwise check
-      Cilium's `ipv4-native-routing-cidr` or the ip-masq-agent's `nonMasqueradeCIDRs`. With the Amazon VPC CNI, list the
-      remote VPC CIDRs in `AWS_VPC_K8S_CNI_EXCLUDE_SNAT_CIDRS`.
+      Exclude the remote pod CIDRs from masquerading. The ip-masq-agent lists them in `nonMasqueradeCIDRs`, and the
+      Amazon VPC CNI in `AWS_VPC_K8S_CNI_EXCLUDE_SNAT_CIDRS`.
+    cni_remedy:
+      calico: Add a disabled IPPool for each.
+      cilium: Check `ipv4-native-routing-cidr`.
     layer: policy
     per_path: true
     symptom_of: [wrong-path]
@@ -134,8 +136,11 @@ requirements:
       violated: A connection fails, or its source is a pod address or the IP of another node.
       inconclusive: Nodes could not be listed, a probe is missing or inconclusive, or the target returned no address.
     remedy: >-
-      Check `egress` in the environment file. If the file is correct, enable masquerading (`natOutgoing` in Calico,
-      `enable-ipv4-masquerade` in Cilium), and check the default route and egress rules.
+      Check `egress` in the environment file. If the file is correct, check the default route and egress rules, and
+      enable masquerading.
+    cni_remedy:
+      calico: Set `natOutgoing` in the IPPool.
+      cilium: Set `enable-ipv4-masquerade`.
     layer: policy
     symptom_of: [underlay-outage]
     # Without SNAT, pod addresses appear on the underlay and upstream resolvers cannot reply.
@@ -152,9 +157,7 @@ requirements:
       met: Every observer reaches the new pod within `budgets.pod_ready` after it is running.
       violated: An observer reaches it later or not at all.
       inconclusive: The control pod is unreachable, or polling failed.
-    remedy: >-
-      Check the CNI agent on the pod's node, and the propagation of new routes (BGP) or endpoints (Cluster Mesh) to the
-      other clusters.
+    remedy: Check the CNI agent on the pod's node, and the propagation of new routes or endpoints to the other clusters.
     layer: fib  # existing pods are reachable, so the new one was not programmed
     symptom_of: [slow-convergence, pod-traffic-loss]
     causes: [slow-convergence]

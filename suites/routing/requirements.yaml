@@ -20,8 +20,11 @@ requirements:
       violated: A value differs from the plan, is shared against the plan, or a node overrides the ASN.
       inconclusive: A cluster's CNI configuration could not be read.
     remedy: >-
-      Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct, fix
-      `asNumber` and the node annotations (Calico), or the Helm values `cluster.name` and `cluster.id` (Cilium).
+      Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct,
+      correct the cluster's settings.
+    cni_remedy:
+      calico: They are `asNumber` and the node annotations.
+      cilium: They are the Helm values `cluster.name` and `cluster.id`.
     layer: control
     causes: [session-loss]
 
@@ -80,10 +83,12 @@ requirements:
       violated: >-
         A cluster has fewer. A waiver for a single route reflector or replica does not cover a cluster that has none.
       inconclusive: A cluster's inventory or component status (Cilium) could not be read.
-    remedy: >-
-      With Calico, check `regions[].route_reflectors` in the environment file, then add a route reflector and its
-      BGPPeers. With Cilium, scale clustermesh-apiserver to two replicas and spread them over nodes. Alternatively,
-      accept the risk with a waiver. If Calico has no route reflectors by design, set `cni.bgp` in the file.
+    remedy: Add a second instance on another node, or accept the risk with a waiver.
+    cni_remedy:
+      calico: >-
+        Check `regions[].route_reflectors` in the environment file; a new route reflector needs its BGPPeers. If there
+        are no route reflectors by design, set `cni.bgp` in the file.
+      cilium: Scale clustermesh-apiserver to two replicas.
     layer: control
     affects_service: false
 
@@ -105,10 +110,12 @@ requirements:
       inconclusive: >-
         The inventory or a node's status could not be read, or a Calico cluster has no route reflector. One end is not
         sufficient, because it stays Established until its hold timer expires (240 s by default).
-    remedy: >-
-      With Calico, check `regions[].route_reflectors` and `as_number` in the environment file, then calico-node on the
-      peer, the BGPPeer selectors and TCP 179 between the nodes. With Cilium, run `cilium-dbg status --verbose` in the
-      agent.
+    remedy: Find out why the session is down.
+    cni_remedy:
+      calico: >-
+        Check `regions[].route_reflectors` and `as_number` in the environment file, then calico-node on the peer, the
+        BGPPeer selectors and TCP 179 between the nodes.
+      cilium: Run `cilium-dbg status --verbose` in the agent.
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]
@@ -133,8 +140,10 @@ requirements:
         has no route reflector.
     remedy: >-
       Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct,
-      check the BGPPeers of both clusters and TCP 179 between the route reflectors (Calico), or run `cilium-dbg
-      troubleshoot clustermesh` in the agent (Cilium).
+      check the connection between the clusters.
+    cni_remedy:
+      calico: Check the BGPPeers of both, and TCP 179 between the route reflectors.
+      cilium: Run `cilium-dbg troubleshoot clustermesh` in the agent.
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]
@@ -158,9 +167,12 @@ requirements:
       inconclusive: >-
         The inventory or peer configuration could not be read, or the addresses of a connected Cilium endpoint are known
         only to DNS.
-    remedy: >-
-      With Calico, check `regions[].route_reflectors` in the environment file, then set `peerIP` to the InternalIP of
-      the remote route reflector. With Cilium, update the Helm values `clustermesh.config.clusters[].ips` and `port`.
+    remedy: Point the peering at the current address of the remote cluster.
+    cni_remedy:
+      calico: >-
+        Check `regions[].route_reflectors` in the environment file, then set `peerIP` to the InternalIP of the remote
+        route reflector.
+      cilium: Update the Helm values `clustermesh.config.clusters[].ips` and `port`.
     layer: control
     causes: [session-loss]
 
@@ -189,9 +201,11 @@ requirements:
         is unknown.
     remedy: >-
       For a missing route, trace it from the CNI agent on the owning node to the affected node, and check the filters on
-      the way. For a wrong one, remove static or stale routes (`ip route show table all`), and check the encapsulation
-      of the remote CIDR's IPPool and `keepOriginalNextHop` (Calico), or `routing-mode` and `tunnel-protocol` (Cilium).
-      With native routing, point the VPC route for each pod CIDR to its node.
+      the way. For a wrong one, remove static or stale routes (`ip route show table all`). With native routing, point
+      the VPC route for each pod CIDR to its node.
+    cni_remedy:
+      calico: Check the encapsulation of the remote CIDR's IPPool, and `keepOriginalNextHop`.
+      cilium: Check `routing-mode` and `tunnel-protocol`.
     layer: fib
     per_path: true
     symptom_of: [route-loss]
@@ -219,8 +233,11 @@ requirements:
         A node's routes, or a cluster's inventory or configuration, could not be read, or a next hop is unknown.
     remedy: >-
       Check `regions[].service_cidr` and `cni.services_routed` in the environment file. If the file is correct, check
-      `serviceClusterIPs` in BGPConfiguration/default, the IPPools for remote service CIDRs, the export filter of BIRD's
-      kernel protocol and static routes on the nodes.
+      the static routes on the nodes.
+    cni_remedy:
+      calico: >-
+        Check `serviceClusterIPs` in BGPConfiguration/default, the IPPools for remote service CIDRs and the export
+        filter of BIRD's kernel protocol.
     layer: fib
     symptom_of: [route-loss]
     causes: [dns-failure, NET-POD-008]
@@ -263,9 +280,12 @@ requirements:
       violated: A non-local pool masquerades, a remote pod CIDR is not exempt, or a listener sees a translated address.
       inconclusive: Pools or agent settings could not be read, or required probes reported no source address.
     remedy: >-
-      Check `regions[].pod_cidr` in the environment file. If the file is correct, exempt each remote pod CIDR from SNAT:
-      with a disabled IPPool that has `natOutgoing: false` (Calico), with `ipv4-native-routing-cidr` (Cilium), or in the
-      nodes' masquerading rules.
+      Check `regions[].pod_cidr` in the environment file. If the file is correct, exempt each remote pod CIDR from SNAT,
+      in the CNI or in the nodes' masquerading rules.
+    cni_remedy:
+      calico: >-
+        Add a disabled IPPool that has `natOutgoing: false`.
+      cilium: Set `ipv4-native-routing-cidr`.
     layer: policy  # the packet filter applies SNAT
     symptom_of: [wrong-path]
     causes: [database-outage]
@@ -288,9 +308,11 @@ requirements:
       violated: A remote node subnet is not covered, or an entry extends beyond the planned node subnets.
       inconclusive: The inventory, the configuration, a node list or an IP set could not be read.
     remedy: >-
-      Check `regions[].node_cidr` in the environment file. If the file is correct, set `externalNodesList` in
-      FelixConfiguration/default to the remote node subnets (Calico), or compare `cilium-dbg node list` with the remote
-      CiliumNodes (Cilium).
+      Check `regions[].node_cidr` in the environment file. If the file is correct, make the remote nodes known to the
+      CNI.
+    cni_remedy:
+      calico: Set `externalNodesList` in FelixConfiguration/default to the remote node subnets.
+      cilium: Compare `cilium-dbg node list` with the remote CiliumNodes.
     layer: encapsulation
     symptom_of: [route-loss]
     causes: [pod-traffic-loss]
@@ -337,8 +359,10 @@ requirements:
         assigned, or Calico retained the empty block (`leakGracePeriod`).
     remedy: >-
       Check `budgets.convergence` in the environment file. If the file is correct, find the late observers in
-      `timeline.md` in the evidence, and check their CNI agents and the BGP filters or kvstore connections between the
-      clusters.
+      `timeline.md` in the evidence, and check their CNI agents.
+    cni_remedy:
+      calico: Check the BGP filters between the clusters.
+      cilium: Check the kvstore connections between the clusters.
     layer: rib
     symptom_of: [route-loss]
     causes: [slow-convergence]

@@ -135,8 +135,9 @@ requirements:
         budget expired, a history check is undecided, or the replica placement across four regions is unknown.
     remedy: >-
       If writes were acknowledged, distribute the voting replicas so that no region has a quorum alone. If they resumed
-      late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`. With Calico, a
-      rebooted region exports no routes for up to 240 s while one of its BGP peers is still down.
+      late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`.
+    cni_remedy:
+      calico: A rebooted region exports no routes for up to 240 s while one of its BGP peers is still down.
     layer: service
     symptom_of: [failover-failure]
 
@@ -200,10 +201,10 @@ requirements:
         An outage could not be run or its record is incomplete, clients stalled or disconnected before the fault, they
         were idle for longer than `budgets.stall`, a phase has fewer than 5 acknowledgements, or the failure coincides
         with a delay of the probe agents or of their streams to the runner.
-    remedy: >-
-      Check `budgets.stall` in the environment file. With Calico, use BGP graceful restart and two route reflectors per
-      cluster. With Cilium, verify that agents retain remote nodes and identities while the clustermesh-apiserver
-      restarts.
+    remedy: Check `budgets.stall` in the environment file.
+    cni_remedy:
+      calico: Use BGP graceful restart and two route reflectors per cluster.
+      cilium: Verify that agents retain remote nodes and identities while the clustermesh-apiserver restarts.
     layer: service
     symptom_of: [failover-failure]
 

@@ -178,10 +178,12 @@ requirements:
         A pair was not probed, the two rounds disagree, or no packet arrived on any node. With cloud facts, also if an
         instance or security group is missing.
     remedy: >-
-      Allow the tunnel protocol from all node CIDRs in security groups and host firewalls. The defaults are IP protocol
-      4 for IP-in-IP, UDP 4789 (Calico) or 8472 (Cilium) for VXLAN, and UDP 6081 for Geneve. WireGuard uses UDP 51820
-      (Calico) or 51871 (Cilium), and IPsec IP protocol 50. Declare other ports as `cni.tunnel_port` or
-      `cni.wireguard_port`.
+      Allow the tunnel protocol from all node CIDRs in security groups and host firewalls. Declare a port that is not
+      the default as `cni.tunnel_port` or `cni.wireguard_port`.
+    cni_remedy:
+      calico: The defaults are IP protocol 4 for IP-in-IP, UDP 4789 for VXLAN and UDP 51820 for WireGuard.
+      cilium: >-
+        The defaults are UDP 8472 for VXLAN, UDP 6081 for Geneve, UDP 51871 for WireGuard and IP protocol 50 for IPsec.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [session-loss]

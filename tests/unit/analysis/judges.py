@@ -161,5 +161,7 @@ def ids_with_outcome(outcome: Outcome, results: Mapping[str, Verdict]) -> set[st
 def verdicts(world: World) -> dict[str, Verdict]:
     """Run all judges for the plan's CNI, then apply catalogue remedies and the plan's waivers."""
     judges = JUDGES if world.plan.cni is Cni.CALICO_BGP else CILIUM_JUDGES
-    judged = {name: load_catalogue().get(name).with_remedy(judge(world)) for name, judge in judges.items()}
+    judged = {
+        name: load_catalogue().get(name).with_remedy(judge(world), world.plan.cni) for name, judge in judges.items()
+    }
     return {name: apply_waivers(name, verdict, world.plan.waivers, date.min)[0] for name, verdict in judged.items()}

@@ -9,6 +9,7 @@ import pytest
 
 from meshproof.model.catalogue import CatalogueError, Level, load_catalogue
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, GRANTED_BY, Capability, Fleet
+from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome, Verdict
 from tests.catalogue_files import write_catalogue
 from tests.topologies import aws_calico, vary
@@ -122,9 +123,26 @@ def test_former_id_names_its_successor(catalogue):
 
 def test_default_remedy_applies_only_to_violations(catalogue):
     entry = catalogue.get("NET-ADDR-006")
-    assert "pod_cidr" in entry.with_remedy(Verdict(Outcome.VIOLATED, "", "")).remedy
-    assert entry.with_remedy(Verdict(Outcome.VIOLATED, "", "", remedy="restart web-0")).remedy == "restart web-0"
-    assert entry.with_remedy(Verdict(Outcome.INCONCLUSIVE, "", "")).remedy is None
+    assert "pod_cidr" in entry.with_remedy(Verdict(Outcome.VIOLATED, "", ""), Cni.NATIVE).remedy
+    assert (
+        entry.with_remedy(Verdict(Outcome.VIOLATED, "", "", remedy="restart web-0"), Cni.NATIVE).remedy
+        == "restart web-0"
+    )
+    assert entry.with_remedy(Verdict(Outcome.INCONCLUSIVE, "", ""), Cni.NATIVE).remedy is None
+
+
+@pytest.mark.parametrize("cni", Cni)
+def test_remedy_names_nothing_of_another_cni(catalogue, cni):
+    terms = {"calico": "calico|typha|felix|ippool|bgppeer|bird", "cilium": "cilium|cluster ?mesh|hubble|kvstore"}
+    own = cni.value.partition("-")[0]
+    foreign = re.compile("|".join(pattern for name, pattern in terms.items() if name != own), re.IGNORECASE)
+    remedies = {
+        entry.id: entry.with_remedy(Verdict(Outcome.VIOLATED, "", ""), cni).remedy
+        for entry in catalogue.requirements
+        if own in (entry.cni or [own])
+    }
+    assert {name: text for name, text in remedies.items() if foreign.search(text)} == {}
+    assert ("ipv4-native-routing-cidr" in remedies["NET-POD-004"]) == (cni is Cni.CILIUM_CLUSTERMESH)
 
 
 def load(folder, entries, implies=None, **area):
