@@ -18,7 +18,6 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshproof.lab.cluster.profiles import profile_of
 from meshproof.lab.database import certificates as database_certificates
 from meshproof.lab.kube.pki import create_cluster_pki, write_kubeconfig
 from meshproof.lab.kubeadm.settings import InstallStage, KubeadmSettings
@@ -31,6 +30,7 @@ from meshproof.lab.runtime.supervisor import DETACH, ContainerConfig
 from meshproof.lab.state import Lab, LabState, write_state
 from meshproof.lab.topology import LabTopology, with_real_cni
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.model.plan import Cni
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret
 from meshproof.provision.lab_options import KUBEADM_OPERATOR
@@ -191,7 +191,15 @@ def _listen() -> socket.socket:
 def _write_credentials(folder: LabFolder, topology: LabTopology) -> None:
     """Create the clusters' CAs and tokens, and the Secrets of the stand-ins. Add-ons create their own."""
     pki = {region.name: create_cluster_pki(folder.pki, region.name) for region in topology.regions}
-    credentials = profile_of(topology).credentials.create(folder.pki, topology, pki) if topology.simulated_cni else {}
+    credentials = {}
+    if topology.simulated_cni and topology.cni is Cni.CALICO_BGP:
+        from meshproof.lab.calico.credentials import create
+
+        credentials = create(topology, pki)
+    elif topology.simulated_cni:
+        from meshproof.lab.cilium.pki import create_secrets
+
+        credentials = create_secrets(folder.pki, topology)
     certificates = database_certificates.create(folder.pki, topology) if topology.database else {}
     for region in pki:
         secrets = [*credentials.get(region, ()), *certificates.get(region, ())]

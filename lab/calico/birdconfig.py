@@ -7,7 +7,7 @@ every pool is sent unencapsulated, and the underlay drops it.
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.lab.calico.resources import BgpPeer, CalicoCluster, CalicoNode, IpPool
@@ -24,26 +24,20 @@ _TIMERS = "connect delay time 2; connect retry time 5; error wait time 5,30; gra
 
 @dataclass(frozen=True)
 class SessionConfig:
-    """A configured BGP session. `name` is confd's protocol name; `password` is the TCP MD5 key (RFC 2385)."""
-
-    name: str
-    address: IPv4Address
-    as_number: int
-    keep_next_hop: bool = False
-    passive: bool = False
-    reflector_client: bool = False
-    password: str | None = field(default=None, repr=False)
-
-
-@dataclass(frozen=True)
-class _SessionCandidate:
-    """A session requested by one resource. `prefix` starts the protocol name: "Node", "Global" or "Mesh"."""
+    """A configured BGP session. `prefix` is "Node", "Global" or "Mesh"; `password` is the TCP MD5 key (RFC 2385)."""
 
     prefix: str
     address: IPv4Address
     as_number: int
     keep_next_hop: bool = False
     password: str | None = field(default=None, repr=False)
+    passive: bool = False
+    reflector_client: bool = False
+
+    @property
+    def name(self) -> str:
+        """The name that confd gives the protocol."""
+        return f"{self.prefix}_{str(self.address).replace('.', '_')}"
 
 
 def node_sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[SessionConfig, ...]:
@@ -64,16 +58,13 @@ def node_sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[SessionConf
             continue
         remote = next((other for other in cluster.nodes if other.address.ip == address), None)
         internal = candidate.as_number == local_asn
-        by_address[address] = SessionConfig(
-            name=f"{candidate.prefix}_{str(address).replace('.', '_')}",
-            address=address,
-            as_number=candidate.as_number,
+        by_address[address] = replace(
+            candidate,
             keep_next_hop=candidate.keep_next_hop and not internal,
             passive=candidate.prefix != "Node" and remote is not None and address > node.address.ip,
             reflector_client=internal
             and node.reflector_cluster_id is not None
             and (remote is None or remote.reflector_cluster_id != node.reflector_cluster_id),
-            password=candidate.password,
         )
     return tuple(sorted(by_address.values(), key=lambda session: session.address))
 
@@ -92,7 +83,7 @@ def render(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[Cali
     return "\n".join(parts)
 
 
-def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> Iterator[_SessionCandidate]:
+def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> Iterator[SessionConfig]:
     """Yield the sessions of BGPPeers that select the node, and reverse peerings for those that target it."""
     prefix = "Node" if specific else "Global"
     passwords = dict(cluster.passwords)
@@ -104,23 +95,23 @@ def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> It
         if _applies_to(peer, node):
             if peer.peer_ip is not None:
                 as_number = peer.as_number or cluster.bgp.as_number
-                yield _SessionCandidate(prefix, peer.peer_ip, as_number, peer.keep_next_hop, password)
+                yield SessionConfig(prefix, peer.peer_ip, as_number, peer.keep_next_hop, password)
             for other in targets if peer.peer_selector is not None else ():
                 as_number = _as_number(cluster, other)
-                yield _SessionCandidate(prefix, other.address.ip, as_number, peer.keep_next_hop, password)
+                yield SessionConfig(prefix, other.address.ip, as_number, peer.keep_next_hop, password)
         if node in targets:
             for other in cluster.nodes:
                 if _applies_to(peer, other):
                     as_number = _as_number(cluster, other)
-                    yield _SessionCandidate("Node", other.address.ip, as_number, peer.keep_next_hop, password)
+                    yield SessionConfig("Node", other.address.ip, as_number, peer.keep_next_hop, password)
 
 
-def _mesh_peerings(cluster: CalicoCluster, node: CalicoNode) -> Iterator[_SessionCandidate]:
+def _mesh_peerings(cluster: CalicoCluster, node: CalicoNode) -> Iterator[SessionConfig]:
     if not cluster.bgp.node_mesh or node.reflector_cluster_id is not None:
         return
     for other in cluster.nodes:
         if other.reflector_cluster_id is None:
-            yield _SessionCandidate("Mesh", other.address.ip, _as_number(cluster, other))
+            yield SessionConfig("Mesh", other.address.ip, _as_number(cluster, other))
 
 
 def _applies_to(peer: BgpPeer, node: CalicoNode) -> bool:

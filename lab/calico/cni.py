@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from hashlib import sha1, sha256
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
@@ -24,14 +24,12 @@ class CalicoPodNetwork:
     """The CNI plugin of one cluster, called by its kubelets.
 
     Args:
-        nodes: network namespace by node name.
         ipam: the cluster's IP allocator.
         mtu: returns the MTU for a new pod.
         admit: waits until a new pod's policy is programmed.
     """
 
-    def __init__(self, nodes: Mapping[str, str], ipam: Ipam, mtu: Callable[[], int], admit: Admit) -> None:
-        self._nodes = nodes
+    def __init__(self, ipam: Ipam, mtu: Callable[[], int], admit: Admit) -> None:
         self._ipam = ipam
         self._mtu = mtu
         self._admit = admit
@@ -54,13 +52,13 @@ class CalicoPodNetwork:
         else:
             address = await self._ipam.assign(owner)
         await self._admit(pod, address)
-        await asyncio.to_thread(create_veth, self._nodes[owner.node], netns, device_name(pod), address, self._mtu())
+        await asyncio.to_thread(create_veth, owner.node, netns, device_name(pod), address, self._mtu())
         return address
 
     async def detach(self, pod: KubeObject, netns: str) -> None:
         """Delete the pod's veth pair and release its IP."""
         owner = _owner(pod)
-        await asyncio.to_thread(kernel.delete_link, self._nodes[owner.node], device_name(pod))
+        await asyncio.to_thread(kernel.delete_link, owner.node, device_name(pod))
         self._ipam.release(owner.handle)
 
 

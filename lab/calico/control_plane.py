@@ -5,8 +5,17 @@ Names follow the Tigera operator. The lab has no operator pod, aggregated API se
 
 from typing import Any
 
-from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, deployment, host_path
-from meshproof.lab.cluster.rbac import READ, role_with_binding, rule
+from meshproof.lab.cluster.manifests import (
+    READ,
+    READ_WRITE,
+    TOLERATE_ALL,
+    WorkloadSpec,
+    deployment,
+    host_path,
+    role_with_binding,
+    rule,
+    service_account,
+)
 from meshproof.lab.kube.objects import KubeObject, Resource
 from meshproof.lab.topology import LabRegion
 
@@ -25,6 +34,11 @@ FELIX_READINESS = {"host": LOOPBACK, "path": "/readiness", "port": FELIX_HEALTH_
 
 TYPHA_LOGS = "var/log/calico/typha"
 """Directory in a node's host tree with one log file per Typha pod, which that pod's container prints."""
+
+BGP_SECRET = "bgp-secrets"  # noqa: S105 - a name
+"""The only Secret that calico-node's Role may read, and so the only one that a BGPPeer can reference."""
+
+BGP_PASSWORD_KEY = "mesh"  # noqa: S105 - a name
 
 FEDERATION_NAMESPACE = "kube-system"
 FEDERATION_ACCOUNT = "tigera-federation-remote-cluster"
@@ -63,16 +77,6 @@ def remote_log_name(name: str) -> str:
     return f"RemoteClusterConfiguration({name})"
 
 
-def service_accounts() -> tuple[tuple[str, str], ...]:
-    """Return (namespace, name) of the control plane and federation ServiceAccounts."""
-    return (
-        (NAMESPACE, TYPHA),
-        (NAMESPACE, KUBE_CONTROLLERS),
-        (OPERATOR_NAMESPACE, "tigera-operator"),
-        (FEDERATION_NAMESPACE, FEDERATION_ACCOUNT),
-    )
-
-
 def objects(region: LabRegion, version: str) -> list[KubeObject]:
     """Return the RBAC objects and the Installation. `version` is Calico's image tag."""
     return [*_rbac_objects(), _installation(region, version)]
@@ -84,8 +88,15 @@ def workloads(version: str) -> list[KubeObject]:
 
 
 def _rbac_objects() -> list[KubeObject]:
-    """Build the roles and bindings. The federation account may read only what a remote Typha watches."""
-    typha, controllers = (NAMESPACE, TYPHA), (NAMESPACE, KUBE_CONTROLLERS)
+    """Build the accounts, roles and bindings. The federation account may read only what a remote Typha watches."""
+    node, typha, controllers = (NAMESPACE, CALICO_NODE), (NAMESPACE, TYPHA), (NAMESPACE, KUBE_CONTROLLERS)
+    tigera, federation = (OPERATOR_NAMESPACE, "tigera-operator"), (FEDERATION_NAMESPACE, FEDERATION_ACCOUNT)
+    dataplane = [
+        rule("", ["nodes", "pods", "namespaces", "services", "serviceaccounts"], READ),
+        rule("", ["pods/status", "nodes/status"], ["patch"]),
+        rule("networking.k8s.io", ["networkpolicies"], READ),
+        rule(_CALICO_GROUP, ["*"], READ_WRITE),
+    ]
     watched = [
         rule("", ["nodes", "pods", "namespaces", "serviceaccounts", "services", "endpoints"], READ),
         rule("discovery.k8s.io", ["endpointslices"], READ),
@@ -98,12 +109,15 @@ def _rbac_objects() -> list[KubeObject]:
     ]
     secrets = [rule("", ["secrets"], READ)]
     return [
+        *(service_account(*account) for account in (node, typha, controllers, tigera, federation)),
+        *role_with_binding(CALICO_NODE, node, dataplane),
+        *role_with_binding("bgp-passwords", node, [rule("", ["secrets"], READ, [BGP_SECRET])], namespace=NAMESPACE),
         *role_with_binding(TYPHA, typha, watched),
         *role_with_binding("remote-cluster-secret-access", typha, secrets, namespace=NAMESPACE),
         *role_with_binding(KUBE_CONTROLLERS, controllers, CONTROLLERS_RULES),
         *role_with_binding("remote-cluster-service-access", controllers, secrets, namespace=NAMESPACE),
-        *role_with_binding("tigera-operator", (OPERATOR_NAMESPACE, "tigera-operator"), operator),
-        *role_with_binding(FEDERATION_ACCOUNT, (FEDERATION_NAMESPACE, FEDERATION_ACCOUNT), watched),
+        *role_with_binding("tigera-operator", tigera, operator),
+        *role_with_binding(FEDERATION_ACCOUNT, federation, watched),
     ]
 
 

@@ -34,7 +34,6 @@ from meshproof.lab.kube.client import (
     run_all,
 )
 from meshproof.lab.kube.objects import is_ready
-from meshproof.lab.topology import LabNode
 
 log = logging.getLogger(__name__)
 
@@ -70,9 +69,8 @@ class ServiceWatch:
 class FederatedServices:
     """The federated services controller of one cluster. `client` authenticates as kube-controllers."""
 
-    def __init__(self, client: ApiClient, nodes: Iterable[LabNode]) -> None:
+    def __init__(self, client: ApiClient) -> None:
         self._client = client
-        self._netns = {node.name: node.netns for node in nodes}
         self._changed = asyncio.Event()
         self._local = ServiceWatch.from_client(client, self._changed)
         self._pods = Reflector(client, PODS, namespace=NAMESPACE, labelSelector=f"k8s-app={KUBE_CONTROLLERS}")
@@ -85,7 +83,7 @@ class FederatedServices:
 
         async def update_slices() -> None:
             if node := next((pod["spec"]["nodeName"] for pod in self._pods if is_ready(pod)), None):
-                self._update_watches(self._netns[node], tasks)
+                self._update_watches(node, tasks)
                 await self._reconcile_slices()
 
         reflectors = (self._pods, self._remotes, self._secrets, self._local.services, self._local.slices)
@@ -176,27 +174,18 @@ def federated_slices(
         and selector(obj["metadata"].get("labels") or {})
     }
     service_ports = {_port_key(port) for port in service["spec"].get("ports") or ()}
+    owner = {"apiVersion": "v1", "kind": "Service", "name": meta["name"], "controller": True}
     for obj in slices:
         source = obj["metadata"]
         ports = [port for port in obj.get("ports") or () if _port_key(port) in service_ports]
-        matches = (source.get("labels") or {}).get(SERVICE_LABEL) in selected and source["namespace"] == meta[
-            "namespace"
-        ]
-        if matches and ports and obj.get("endpoints"):
+        backs = (source.get("labels") or {}).get(SERVICE_LABEL) in selected
+        if backs and source["namespace"] == meta["namespace"] and ports and obj.get("endpoints"):
             yield {
                 "metadata": {
                     "name": f"{meta['name']}.{cluster}.{sha256(source['name'].encode()).hexdigest()[:9]}",
                     "namespace": meta["namespace"],
                     "labels": {SERVICE_LABEL: meta["name"], MANAGER_LABEL: MANAGER},
-                    "ownerReferences": [
-                        {
-                            "apiVersion": "v1",
-                            "kind": "Service",
-                            "name": meta["name"],
-                            "uid": meta["uid"],
-                            "controller": True,
-                        }
-                    ],
+                    "ownerReferences": [owner | {"uid": meta["uid"]}],
                 },
                 "addressType": obj["addressType"],
                 # Drop node and pod references, which are valid only in the backing cluster.

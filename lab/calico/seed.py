@@ -9,8 +9,7 @@ from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
 from meshproof.lab.calico import control_plane
-from meshproof.lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET, BGP_SECRET_NAMESPACE
-from meshproof.lab.calico.control_plane import OPERATOR_GROUP
+from meshproof.lab.calico.control_plane import BGP_PASSWORD_KEY, BGP_SECRET, NAMESPACE, OPERATOR_GROUP
 from meshproof.lab.calico.policy import seed as policy
 from meshproof.lab.calico.policy.schemas import schema_of
 from meshproof.lab.calico.resources import (
@@ -28,15 +27,14 @@ from meshproof.lab.cluster.manifests import (
     custom_resource_definition,
     daemon_set,
     host_path,
+    namespace,
 )
-from meshproof.lab.cluster.rbac import READ, role_with_binding, rule
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model.plan import REFLECTOR_LABEL
 
 CALICO_VERSION = "v3.24.5"
 CALICO_NODE_IMAGE = f"docker.io/calico/node:{CALICO_VERSION}"
-NAMESPACE = "calico-system"
 
 _NAMESPACED_KINDS = {"networkpolicies": "NetworkPolicy", "networksets": "NetworkSet"}
 _CLUSTER_KINDS = {
@@ -58,7 +56,7 @@ _CLUSTER_KINDS = {
 }
 
 
-def kinds() -> list[KubeObject]:
+def _definitions() -> list[KubeObject]:
     """Return the CRDs of `crd.projectcalico.org` and `operator.tigera.io`."""
     return [
         *(
@@ -71,16 +69,6 @@ def kinds() -> list[KubeObject]:
         custom_resource_definition(OPERATOR_GROUP, "v1", "installations", "Installation"),
         custom_resource_definition(OPERATOR_GROUP, "v1", "tigerastatuses", "TigeraStatus", status=True),
     ]
-
-
-def namespaces() -> tuple[str, ...]:
-    """Return Calico's namespaces."""
-    return (NAMESPACE, control_plane.OPERATOR_NAMESPACE)
-
-
-def service_accounts() -> tuple[tuple[str, str], ...]:
-    """Return (namespace, name) of the ServiceAccounts of calico-node and the control plane."""
-    return ((NAMESPACE, "calico-node"), *control_plane.service_accounts())
 
 
 def _node(topology: LabTopology, node: LabNode) -> KubeObject:
@@ -101,17 +89,13 @@ def _node(topology: LabTopology, node: LabNode) -> KubeObject:
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return a cluster's RBAC, BGP, Felix, IPAM and policy objects."""
+    """Return a cluster's CRDs, its RBAC, BGP, Felix, IPAM and policy objects, and the workloads, in creation order."""
     remotes = [remote for remote in topology.regions if remote is not region]
     plan = region.plan
     return [
+        *map(namespace, (NAMESPACE, control_plane.OPERATOR_NAMESPACE)),
+        *_definitions(),
         *(_node(topology, node) for node in region.nodes),
-        *role_with_binding(
-            "bgp-passwords",
-            ("calico-system", "calico-node"),
-            [rule("", ["secrets"], READ, [BGP_SECRET])],
-            namespace=BGP_SECRET_NAMESPACE,
-        ),
         *control_plane.objects(region, CALICO_VERSION),
         _cluster_information(topology, region),
         _bgp_configuration(region),
@@ -123,11 +107,12 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
         *(block_affinity(node.name, node.block) for node in region.nodes),
         *(_first_block(node) for node in region.nodes),
         *policy.objects(topology, region),
+        _calico_node(),
+        *control_plane.workloads(CALICO_VERSION),
     ]
 
 
-def workloads(_topology: LabTopology, _region: LabRegion) -> list[KubeObject]:
-    """Return calico-node, Typha and kube-controllers."""
+def _calico_node() -> KubeObject:
     spec = {
         "containers": [
             {
@@ -146,8 +131,7 @@ def workloads(_topology: LabTopology, _region: LabRegion) -> list[KubeObject]:
         "tolerations": TOLERATE_ALL,
         "volumes": [host_path("var-run-calico", "/var/run/calico")],
     }
-    calico_node = WorkloadSpec(NAMESPACE, "calico-node", spec, {"k8s-app": "calico-node"})
-    return [daemon_set(calico_node), *control_plane.workloads(CALICO_VERSION)]
+    return daemon_set(WorkloadSpec(NAMESPACE, "calico-node", spec, {"k8s-app": "calico-node"}))
 
 
 def _first_block(node: LabNode) -> KubeObject:
@@ -155,12 +139,8 @@ def _first_block(node: LabNode) -> KubeObject:
     block = empty_block(node.name, node.block)
     block["spec"]["allocations"][0] = 0
     block["spec"]["unallocated"].remove(0)
-    block["spec"]["attributes"] = [
-        {
-            "handle_id": f"ipip-tunnel-addr-{node.name}",
-            "secondary": {"node": node.name, "type": "ipipTunnelAddress"},
-        }
-    ]
+    secondary = {"node": node.name, "type": "ipipTunnelAddress"}
+    block["spec"]["attributes"] = [{"handle_id": f"ipip-tunnel-addr-{node.name}", "secondary": secondary}]
     return block
 
 

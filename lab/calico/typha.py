@@ -22,9 +22,9 @@ from typing import Any
 import yaml
 
 from meshproof.lab.calico.control_plane import NAMESPACE, TYPHA, TYPHA_HEALTH_PORT, TYPHA_LOGS, remote_log_name
-from meshproof.lab.calico.health import serve_health
-from meshproof.lab.calico.policy.remote import RemoteEndpointCache
+from meshproof.lab.calico.policy.endpoints import RemoteEndpointCache
 from meshproof.lab.calico.resources import REMOTE_CLUSTERS
+from meshproof.lab.cluster.health import serve_health
 from meshproof.lab.kube.client import (
     NAMESPACES,
     NODES,
@@ -33,7 +33,6 @@ from meshproof.lab.kube.client import (
     SERVICE_ACCOUNTS,
     ApiClient,
     ApiError,
-    Bookmark,
     ChangeKind,
     KubeObject,
     Reflector,
@@ -207,10 +206,8 @@ async def _watch(
     """Watch a resource from `version`, resuming until a request raises ApiError."""
     while True:
         async for change in client.watch(resource, version):
-            if isinstance(change, Bookmark):
-                version = change.resource_version
-            else:
-                version = change.object["metadata"]["resourceVersion"]
+            version = change.object["metadata"]["resourceVersion"]
+            if change.kind is not ChangeKind.BOOKMARK:
                 on_event(resource, change.kind, change.object)
 
 

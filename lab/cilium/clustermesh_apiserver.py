@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Mapping
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
-from meshproof.lab.cilium import keys, names
+from meshproof.lab.cilium import keys, settings
 from meshproof.lab.cilium.connection import (
     EtcdError,
     EtcdRequestError,
@@ -18,7 +18,7 @@ from meshproof.lab.cilium.connection import (
     TlsCredentials,
 )
 from meshproof.lab.cilium.etcd import Backoff, EtcdClient, EtcdPermission, prefix_end
-from meshproof.lab.cilium.policy.selectors import NAMESPACE_KEY, split_label
+from meshproof.lab.cilium.policy.model import NAMESPACE_KEY, split_label
 from meshproof.lab.cilium.watch import CONFIG_MAP, NAMESPACE, CiliumWatch
 from meshproof.lab.kube.client import Change, KubeObject
 
@@ -69,9 +69,9 @@ async def initialise(client: EtcdClient, cluster: str) -> None:
         return  # authentication is enabled last, so initialization is complete
     await _ignore_existing(client.add_user("root", ["root"]))
     await _ignore_existing(client.add_role("admin", EtcdPermission.READ_WRITE, all_keys))
-    await _ignore_existing(client.add_user(names.admin_user(cluster), ["admin"]))
+    await _ignore_existing(client.add_user(settings.admin_user(cluster), ["admin"]))
     await _ignore_existing(client.add_role("remote", EtcdPermission.READ, readable))
-    await _ignore_existing(client.add_user(names.REMOTE_USER, ["remote"]))
+    await _ignore_existing(client.add_user(settings.REMOTE_USER, ["remote"]))
     await client.enable_authentication()
 
 
@@ -216,7 +216,7 @@ class KvstoreSyncer:
         return EtcdTarget(namespace, str(LOOPBACK), (LOOPBACK,), PORT)
 
     def _tls(self) -> TlsCredentials:
-        data = (self._watch.secrets.get(names.ADMIN_SECRET, NAMESPACE) or {}).get("data") or {}
+        data = (self._watch.secrets.get(settings.ADMIN_SECRET, NAMESPACE) or {}).get("data") or {}
         ca, certificate, key = (base64.b64decode(data.get(name, "")) for name in ("ca.crt", "tls.crt", "tls.key"))
         return TlsCredentials(ca, certificate, key)
 

@@ -1,12 +1,12 @@
 """Simulate Cilium's CNI plugin: assign a pod IP from the node's pod CIDR and create the veth pair."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable
 from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import chain
 
+from meshproof.lab.cilium import keys
 from meshproof.lab.cilium.datapath import ENDPOINT_TABLE, VXLAN_OVERHEAD
 from meshproof.lab.kube.client import KubeObject, Reflector
 from meshproof.lab.runtime import kernel
@@ -23,29 +23,10 @@ class PodCidrError(Exception):
     """The node has no pod CIDR, or it is exhausted."""
 
 
-@dataclass(frozen=True)
-class NodeAddressing:
-    """A node's pod CIDR and its router IP (CiliumInternalIP), which is the pods' gateway."""
-
-    pod_cidr: IPv4Network
-    router: IPv4Address
-
-
-def node_addressing(cilium_node: KubeObject) -> NodeAddressing | None:
-    """Parse a CiliumNode, or return None until it has a pod CIDR. Raises ValueError for a malformed address."""
-    spec = cilium_node.get("spec") or {}
-    cidrs = (spec.get("ipam") or {}).get("podCIDRs") or ()
-    routers = [entry["ip"] for entry in spec.get("addresses") or () if entry.get("type") == "CiliumInternalIP"]
-    if not cidrs or not routers:
-        return None
-    return NodeAddressing(IPv4Network(cidrs[0]), IPv4Address(routers[0]))
-
-
 class CiliumPodNetwork:
     """The CNI plugin of one cluster, called by its kubelets.
 
     Args:
-        nodes: network namespace by node name.
         cilium_nodes: the CiliumNode reflector.
         mtu: returns the device MTU for a node name.
         admit: waits until a new pod's policy is programmed.
@@ -53,12 +34,10 @@ class CiliumPodNetwork:
 
     def __init__(
         self,
-        nodes: Mapping[str, str],
         cilium_nodes: Reflector,
         mtu: Callable[[str], int],
         admit: Callable[[KubeObject, IPv4Address], Awaitable[None]],
     ) -> None:
-        self._nodes = nodes
         self._cilium_nodes = cilium_nodes
         self._mtu = mtu
         self._admit = admit
@@ -75,19 +54,19 @@ class CiliumPodNetwork:
         await self._cilium_nodes.synced.wait()
         node = pod["spec"]["nodeName"]
         cilium_node = self._cilium_nodes.get(node)
-        addressing = node_addressing(cilium_node) if cilium_node is not None else None
-        if addressing is None:
+        addressing = keys.parse_cilium_node(cilium_node, "", 0) if cilium_node is not None else None
+        if addressing is None or addressing.pod_cidr is None or addressing.router is None:
             raise PodCidrError(f"{node} has no pod CIDR: see status.ipam.operator-status of its CiliumNode")
         address = self._assign(pod, addressing.pod_cidr)
         await self._admit(pod, address)
         device, mtu = device_name(pod), self._mtu(node)
-        await asyncio.to_thread(create_veth, self._nodes[node], netns, device, mtu, address, addressing.router)
+        await asyncio.to_thread(create_veth, node, netns, device, mtu, address, addressing.router)
         return address
 
     async def detach(self, pod: KubeObject, netns: str) -> None:
         """Delete the pod's veth pair, which removes its route, and release its IP."""
         node = pod["spec"]["nodeName"]
-        await asyncio.to_thread(kernel.delete_link, self._nodes[node], device_name(pod))
+        await asyncio.to_thread(kernel.delete_link, node, device_name(pod))
         if (address := self._allocated.pop(pod["metadata"]["uid"], None)) is not None:
             self._freed.append(address)
 

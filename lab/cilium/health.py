@@ -5,7 +5,6 @@ import os
 import socket
 import subprocess
 from collections.abc import Iterable
-from contextlib import suppress
 from ipaddress import IPv4Address
 
 from meshproof.lab.cilium.state import NodeEntry, NodeHealth
@@ -15,17 +14,7 @@ PORT = 4240
 PROBE_TIMEOUT_S = 3.0
 """Generous, so that host load is not mistaken for an unreachable node."""
 
-_RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 _REQUEST = b"GET /hello HTTP/1.1\r\nHost: health\r\nConnection: close\r\n\r\n"
-
-
-async def serve(namespace: str) -> None:
-    """Respond to probes in a node's network namespace until cancelled."""
-    listener = netns.open_socket(namespace, socket.AF_INET, socket.SOCK_STREAM)
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    listener.bind(("0.0.0.0", PORT))  # noqa: S104 - inside the node's network namespace
-    async with await asyncio.start_server(_respond, sock=listener) as server:
-        await server.serve_forever()
 
 
 async def probe(namespace: str, known: Iterable[NodeEntry]) -> tuple[NodeHealth, ...]:
@@ -55,15 +44,6 @@ async def _probe_http(namespace: str, address: IPv4Address) -> str:
         except OSError as error:
             return f"{request}: dial tcp {address}:{PORT}: connect: {os.strerror(error.errno or 0).lower()}"
     return "" if b" 200 " in response[:16] else f"{request}: unexpected response"
-
-
-async def _respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with suppress(OSError, TimeoutError):
-        async with asyncio.timeout(PROBE_TIMEOUT_S):
-            await reader.readline()
-        writer.write(_RESPONSE)
-        await writer.drain()
-    writer.close()
 
 
 async def _ping(namespace: str, address: IPv4Address) -> str:

@@ -7,18 +7,19 @@ import asyncio
 import logging
 import os
 import socket
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from ipaddress import IPv4Address, IPv4Network
-from pathlib import Path, PurePosixPath
-from typing import Protocol
+from ipaddress import IPv4Address
+from pathlib import Path
 
 from meshproof.lab.cilium import api, cluster_view, health, keys, settings
-from meshproof.lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
+from meshproof.lab.cilium.connection import EtcdTarget, EtcdUnreachableError
+from meshproof.lab.cilium.datapath import KernelDatapath
 from meshproof.lab.cilium.dbg.command import run_command
 from meshproof.lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints, identity_labels
 from meshproof.lab.cilium.etcd import Backoff
+from meshproof.lab.cilium.load_balancer import RemoteEndpoint, RemoteEndpointMap
 from meshproof.lab.cilium.policy.enforcer import AgentView, PolicyEnforcer
 from meshproof.lab.cilium.policy.model import PolicySemantics
 from meshproof.lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
@@ -33,7 +34,7 @@ from meshproof.lab.cilium.state import (
     minor_version,
 )
 from meshproof.lab.cilium.watch import CONFIG_MAP, NAMESPACE, CiliumWatch
-from meshproof.lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
+from meshproof.lab.cluster.health import serve_health
 from meshproof.lab.kube.client import ApiError, KubeObject
 from meshproof.lab.runtime import kernel, netns
 from meshproof.lab.topology import API_SERVER_PORT, LabNode
@@ -46,22 +47,6 @@ RETRY_MAX_S = 2.0
 FILES_POLL_S = 0.5
 API_TIMEOUT_S = 3.0
 CONTAINER = "cilium-agent"
-
-
-class NodeDatapath(Protocol):
-    """The agent's interface to its node's kernel. Methods block, and are called in a thread one at a time."""
-
-    def set_up(self, router: IPv4Address, pod_cidr: IPv4Network, settings: Mapping[str, str]) -> None:
-        """Create the node's devices and local routes if needed. `settings` is the data of cilium-config."""
-        ...
-
-    def sync(self, entries: Collection[TunnelEntry]) -> None:
-        """Update the tunnel map and the routes to remote pod CIDRs to match `entries`."""
-        ...
-
-    def tunnel_map(self) -> tuple[TunnelEntry, ...]:
-        """Read the tunnel map from the kernel."""
-        ...
 
 
 @dataclass(frozen=True)
@@ -81,7 +66,7 @@ class NodeContext:
     tree: Path
     control_plane: LabNode
     watch: CiliumWatch
-    datapath: NodeDatapath
+    datapath: KernelDatapath
     allocator: IdentityAllocator
     remote_endpoints: RemoteEndpointMap
     pods_changed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -114,7 +99,7 @@ class AgentInstance:
         self._remotes_synced = asyncio.Event()
         semantics = PolicySemantics.from_settings(self._cluster.name, minor_version(self._version), self._settings)
         self._policy = PolicyEnforcer(
-            node.name, node.netns, context.watch, semantics, self._settings, self._policy_view, context.policy_changed
+            node.name, context.watch, semantics, self._settings, self._policy_view, context.policy_changed
         )
 
     async def run(self) -> None:
@@ -132,7 +117,7 @@ class AgentInstance:
             tasks.create_task(self._sync_tunnels(inherited))
             tasks.create_task(self._policy.run(self._remotes_synced))
             if self._health_enabled:
-                tasks.create_task(health.serve(self.namespace))
+                tasks.create_task(serve_health(self.namespace, "0.0.0.0", health.PORT, lambda: True))  # noqa: S104
 
     def disconnect(self) -> None:
         """Disconnect from all remote clusters. Call this when cancelling `run`."""
@@ -351,16 +336,8 @@ class AgentInstance:
         addresses = self.resolve(host)
         if not addresses:
             raise EtcdUnreachableError(f"lookup {host}: no such host")
-        ca, certificate, key = (
-            self._read(path) if path else b"" for path in (config.ca, config.certificate, config.key)
-        )
-        return KvstoreAccess(EtcdTarget(self.namespace, host, addresses, port), TlsCredentials(ca, certificate, key))
-
-    def _read(self, path: PurePosixPath) -> bytes:
-        try:
-            return (self._context.tree / path.relative_to("/")).read_bytes()
-        except OSError as error:
-            raise BadCertificateError(f"open {path}: {(error.strerror or '').lower()}") from error
+        tls = settings.read_tls(self._context.tree, config)
+        return KvstoreAccess(EtcdTarget(self.namespace, host, addresses, port), tls)
 
     async def _check_api_server(self) -> str:
         """Return why the API server is unreachable from the node's network namespace, or "" if it responds."""

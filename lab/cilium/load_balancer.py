@@ -2,15 +2,16 @@
 
 Traffic to a ClusterIP is DNATed to a random endpoint. Traffic from outside the pod CIDR is also SNATed, so that replies
 return through the same node. Nodes differ only in the remote endpoints of global services.
+
+Like a BPF map, a node's entries persist while its Cilium agent is down.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.lab.cilium import keys
-from meshproof.lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
 from meshproof.lab.kube.client import ENDPOINT_SLICES, SERVICES, ApiClient, KubeObject, Reflector, reconcile
 from meshproof.lab.runtime import kernel
 from meshproof.lab.topology import LabRegion
@@ -18,6 +19,46 @@ from meshproof.lab.topology import LabRegion
 TABLE = "ip global-services"
 _MASQUERADE_MARK = "0x4000"
 _PROTOCOLS = ("TCP", "UDP")
+
+
+@dataclass(frozen=True, order=True)
+class RemoteEndpoint:
+    """A backend of a global service in another cluster.
+
+    Attributes:
+        port_name: "" for an unnamed port.
+        protocol: "TCP" or "UDP".
+    """
+
+    namespace: str
+    service: str
+    port_name: str
+    protocol: str
+    address: IPv4Address
+    port: int
+
+
+class RemoteEndpointMap:
+    """Remote endpoints, keyed by the node's network namespace."""
+
+    def __init__(self) -> None:
+        self._by_node: dict[str, frozenset[RemoteEndpoint]] = {}
+        self._listeners: list[Callable[[], None]] = []
+
+    def for_node(self, node: str) -> frozenset[RemoteEndpoint]:
+        """Return the node's remote endpoints."""
+        return self._by_node.get(node, frozenset())
+
+    def update(self, node: str, endpoints: frozenset[RemoteEndpoint]) -> None:
+        """Replace the node's remote endpoints, and notify the listeners if they changed."""
+        if endpoints != self.for_node(node):
+            self._by_node[node] = endpoints
+            for listener in self._listeners:
+                listener()
+
+    def add_listener(self, listener: Callable[[], None]) -> None:
+        """Register a callback for changes on any node."""
+        self._listeners.append(listener)
 
 
 @dataclass(frozen=True, order=True)

@@ -1,27 +1,28 @@
 """Generate the shared Cluster Mesh CA and the etcd certificates of each cluster, and build their Secrets."""
 
-import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshproof.lab.cilium.names import (
+from meshproof.lab.cilium.settings import (
     ADMIN_SECRET,
     CA_SECRET,
     CLIENT_FILE_PREFIX,
     CLUSTERMESH_SECRET,
+    FOLDER,
     REMOTE_SECRET,
     REMOTE_USER,
     SERVER_SECRET,
+    EtcdSettings,
     admin_user,
     kvstore_host,
 )
-from meshproof.lab.cilium.settings import FOLDER, EtcdSettings
 from meshproof.lab.cilium.watch import NAMESPACE
+from meshproof.lab.cluster.manifests import secret
 from meshproof.lab.kube.objects import KubeObject
-from meshproof.lab.topology import MESH_DOMAIN
+from meshproof.lab.topology import MESH_DOMAIN, LabTopology
 from meshproof.provision.pki import LOOPBACK, CertificateAuthority, KeyPair
 
 
@@ -98,24 +99,21 @@ def mesh_secrets(pki: MeshPki, cluster: str, ports: Mapping[str, int]) -> list[K
     }
     ca_data = {"ca.crt": pki.ca.certificate.read_bytes(), "ca.key": pki.ca.key.read_bytes()}
     return [
-        _secret(CA_SECRET, ca_data),
+        secret(NAMESPACE, CA_SECRET, ca_data),
         _tls_secret(SERVER_SECRET, pki.ca.certificate, certificates.server),
         _tls_secret(ADMIN_SECRET, pki.ca.certificate, certificates.admin),
         _tls_secret(REMOTE_SECRET, pki.ca.certificate, certificates.remote),
-        _secret(CLUSTERMESH_SECRET, remotes),
+        secret(NAMESPACE, CLUSTERMESH_SECRET, remotes),
     ]
 
 
 def _tls_secret(name: str, ca: Path, pair: KeyPair) -> KubeObject:
     data = {"ca.crt": ca.read_bytes(), "tls.crt": pair.certificate.read_bytes(), "tls.key": pair.key.read_bytes()}
-    return _secret(name, data, kind="kubernetes.io/tls")
+    return secret(NAMESPACE, name, data, kind="kubernetes.io/tls")
 
 
-def _secret(name: str, data: Mapping[str, bytes], kind: str = "Opaque") -> KubeObject:
-    return {
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "metadata": {"name": name, "namespace": NAMESPACE},
-        "type": kind,
-        "data": {key: base64.b64encode(value).decode() for key, value in data.items()},
-    }
+def create_secrets(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
+    """Write new certificates under `folder` (mode 0600) and return their Secrets by region."""
+    ports = {str(region.plan.cluster_name): region.kvstore_port for region in topology.regions}
+    pki = create_mesh_pki(folder, list(ports))
+    return {region.name: mesh_secrets(pki, str(region.plan.cluster_name), ports) for region in topology.regions}

@@ -3,15 +3,15 @@
 Names and fields follow the Cilium Helm chart with Cluster Mesh enabled. `meshproof.lab.cilium.pki` builds the Secrets.
 """
 
-from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any
 
 from meshproof.lab.cilium.clustermesh_apiserver import ETCD_COMMAND
 from meshproof.lab.cilium.isolation import isolation_policy
 from meshproof.lab.cilium.policy.schema import policy_schema
 from meshproof.lab.cilium.settings import FOLDER
 from meshproof.lab.cluster.manifests import (
+    READ,
+    READ_WRITE,
     TOLERATE_ALL,
     WorkloadSpec,
     config_map,
@@ -19,6 +19,10 @@ from meshproof.lab.cluster.manifests import (
     daemon_set,
     deployment,
     host_path,
+    role_with_binding,
+    rule,
+    service,
+    service_account,
 )
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.topology import LabRegion, LabTopology
@@ -59,9 +63,20 @@ _POLICIES = {"CiliumClusterwideNetworkPolicy": ("ccnp",), "CiliumNetworkPolicy":
 """The policy kinds and their short names."""
 
 _WITH_STATUS = frozenset({*_POLICIES, "CiliumNode"})
+_ROLES = {
+    # One process simulates the agents and clustermesh-apiserver, so it needs the permissions of both.
+    "cilium": (
+        rule("", ["nodes", "pods", "namespaces", "services", "configmaps", "secrets"], READ),
+        rule("", ["nodes/status"], ["patch"]),
+        rule("discovery.k8s.io", ["endpointslices"], READ),
+        rule("networking.k8s.io", ["networkpolicies"], READ),
+        rule(GROUP, ["*"], READ_WRITE),
+    ),
+    "cilium-operator": (rule("", ["configmaps"], READ), rule(GROUP, ["ciliumnodes", "ciliumnodes/status"], READ_WRITE)),
+}
 
 
-def kinds() -> list[KubeObject]:
+def _definitions() -> list[KubeObject]:
     """Return the CRDs of `cilium.io`."""
     return [
         custom_resource_definition(
@@ -79,18 +94,20 @@ def kinds() -> list[KubeObject]:
     ]
 
 
-def namespaces() -> tuple[str, ...]:
-    """Return no namespaces: Cilium runs in kube-system."""
-    return ()
-
-
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return cilium-config, the CiliumNodes with preallocated pod CIDRs, and the isolation policy."""
+    """Return the CRDs, RBAC, CiliumNodes with their pod CIDRs, cilium-config, policy and workloads, in order."""
     policy = isolation_policy(topology, region)
     return [
+        *_definitions(),
+        *(service_account(NAMESPACE, name) for name in (*_ROLES, APISERVER)),
+        *(each for name, rules in _ROLES.items() for each in role_with_binding(name, (NAMESPACE, name), rules)),
         *(cilium_node(node.name, node.address, node.block, node.tunnel_address) for node in region.nodes),
         config_map(NAMESPACE, "cilium-config", settings(region)),  # with it, the operator creates missing CiliumNodes
         *([policy] if policy is not None else []),
+        daemon_set(_agent(topology, region)),
+        deployment(_operator()),
+        _apiserver_service(region),
+        deployment(_apiserver()),
     ]
 
 
@@ -149,21 +166,6 @@ def cilium_node(
         },
         "status": {"ipam": {"operator-status": {}}},
     }
-
-
-def workloads(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return the agent, operator and clustermesh-apiserver workloads, and the kvstore's Service."""
-    return [
-        daemon_set(_agent(topology, region)),
-        deployment(_operator()),
-        _apiserver_service(region),
-        deployment(_apiserver()),
-    ]
-
-
-def service_accounts() -> tuple[tuple[str, str], ...]:
-    """Return (namespace, name) of Cilium's ServiceAccounts."""
-    return tuple((NAMESPACE, name) for name in ("cilium", "cilium-operator", APISERVER))
 
 
 def _agent(topology: LabTopology, region: LabRegion) -> WorkloadSpec:
@@ -235,19 +237,10 @@ def _apiserver() -> WorkloadSpec:
 
 
 def _apiserver_service(region: LabRegion) -> KubeObject:
-    port: Mapping[str, Any] = {"port": ETCD_PORT, "protocol": "TCP", "targetPort": ETCD_PORT}
-    return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {"name": APISERVER, "namespace": NAMESPACE, "labels": {"k8s-app": APISERVER} | _labels(APISERVER)},
-        "spec": {
-            "clusterIP": str(region.plan.service_cidr[ETCD_PORT]),
-            "clusterIPs": [str(region.plan.service_cidr[ETCD_PORT])],
-            "ports": [{**port, "nodePort": region.kvstore_port}],
-            "selector": {"k8s-app": APISERVER},
-            "type": "NodePort",
-        },
-    }
+    port = {"port": ETCD_PORT, "protocol": "TCP", "targetPort": ETCD_PORT, "nodePort": region.kvstore_port}
+    address, selector = str(region.plan.service_cidr[ETCD_PORT]), {"k8s-app": APISERVER}
+    spec = {"clusterIP": address, "clusterIPs": [address], "ports": [port], "selector": selector, "type": "NodePort"}
+    return service(NAMESPACE, APISERVER, selector | _labels(APISERVER), **spec)
 
 
 def _labels(name: str) -> dict[str, str]:

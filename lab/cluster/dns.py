@@ -1,6 +1,7 @@
 """The CoreDNS configuration of a lab cluster, and the Service through which other clusters reach it."""
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.lab.cluster.manifests import service
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.topology import LabRegion, LabTopology
 
@@ -16,12 +17,7 @@ def node_port_service(region: LabRegion) -> KubeObject:
         for name, protocol in (("dns", "UDP"), ("dns-tcp", "TCP"))
     ]
     address = str(region.plan.service_cidr[53])
-    return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {"name": "kube-dns-lb", "namespace": "kube-system", "labels": dict(_DNS_LABELS)},
-        "spec": {"clusterIP": address, "ports": ports, "selector": dict(_DNS_LABELS), "type": "NodePort"},
-    }
+    return service("kube-system", "kube-dns-lb", _DNS_LABELS, clusterIP=address, ports=ports, type="NodePort")
 
 
 def corefile(topology: LabTopology, region: LabRegion) -> str:

@@ -1,5 +1,6 @@
 """Builders for the Kubernetes objects that lab clusters start with."""
 
+from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -11,6 +12,10 @@ TOLERATE_ALL = [{"operator": "Exists"}]
 STORAGE_CLASS = "local-path"
 DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
 PAUSE_IMAGE = "lab.test/pause:3.10.1"
+
+_RBAC = "rbac.authorization.k8s.io"
+READ = ("get", "list", "watch")
+READ_WRITE = (*READ, "create", "delete", "patch", "update")
 
 
 @dataclass(frozen=True)
@@ -29,34 +34,42 @@ class WorkloadSpec:
     match: Mapping[str, str]
     labels: Mapping[str, str] = field(default_factory=dict)
 
-    @property
-    def all_labels(self) -> dict[str, str]:
-        """The selector labels and the additional labels."""
-        return {**self.match, **self.labels}
+
+def kube_object(
+    api_version: str, kind: str, name: str, namespace: str = "", labels: Mapping[str, str] | None = None, **fields: Any
+) -> KubeObject:
+    """Return an object with these top-level fields; cluster-scoped without a namespace."""
+    metadata = {"name": name, "namespace": namespace, "labels": dict(labels or {})}
+    return {"apiVersion": api_version, "kind": kind, "metadata": {k: v for k, v in metadata.items() if v}, **fields}
 
 
 def namespace(name: str) -> KubeObject:
     """Return a Namespace."""
-    return {
-        "apiVersion": "v1",
-        "kind": "Namespace",
-        "metadata": {"name": name, "labels": {"kubernetes.io/metadata.name": name}},
-    }
+    return kube_object("v1", "Namespace", name, labels={"kubernetes.io/metadata.name": name})
 
 
 def service_account(namespace: str, name: str) -> KubeObject:
     """Return a ServiceAccount."""
-    return {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": namespace}}
+    return kube_object("v1", "ServiceAccount", name, namespace)
 
 
 def config_map(namespace: str, name: str, data: Mapping[str, str]) -> KubeObject:
     """Return a ConfigMap."""
-    return {
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": {"name": name, "namespace": namespace},
-        "data": dict(data),
-    }
+    return kube_object("v1", "ConfigMap", name, namespace, data=dict(data))
+
+
+def secret(
+    namespace: str, name: str, data: Mapping[str, bytes], kind: str = "Opaque", labels: Mapping[str, str] | None = None
+) -> KubeObject:
+    """Return a Secret of the type `kind`."""
+    encoded = {key: b64encode(value).decode() for key, value in data.items()}
+    return kube_object("v1", "Secret", name, namespace, labels, type=kind, data=encoded)
+
+
+def service(namespace: str, name: str, labels: Mapping[str, str], **spec: Any) -> KubeObject:
+    """Return a Service. Unless `spec` says otherwise, it has the type ClusterIP and selects its own labels."""
+    defaults = {"selector": dict(labels), "type": "ClusterIP"}
+    return kube_object("v1", "Service", name, namespace, labels, spec=defaults | spec)
 
 
 def storage_class() -> KubeObject:
@@ -87,39 +100,27 @@ def custom_resource_definition(
     served: dict[str, Any] = {"name": version, "schema": {"openAPIV3Schema": openapi}, "served": True, "storage": True}
     if status:
         served["subresources"] = {"status": {}}
-    return {
-        "apiVersion": "apiextensions.k8s.io/v1",
-        "kind": "CustomResourceDefinition",
-        "metadata": {"name": f"{plural}.{group}"},
-        "spec": {
-            "group": group,
-            "names": {
-                "kind": kind,
-                "listKind": f"{kind}List",
-                "plural": plural,
-                "singular": kind.lower(),
-                "shortNames": list(short_names),
-            },
-            "scope": "Namespaced" if namespaced else "Cluster",
-            "versions": [served],
-        },
+    names = {
+        "kind": kind,
+        "listKind": f"{kind}List",
+        "plural": plural,
+        "singular": kind.lower(),
+        "shortNames": list(short_names),
     }
+    spec = {"group": group, "names": names, "scope": "Namespaced" if namespaced else "Cluster", "versions": [served]}
+    return kube_object("apiextensions.k8s.io/v1", "CustomResourceDefinition", f"{plural}.{group}", spec=spec)
 
 
 def sample_pod(node: LabNode, number: int) -> KubeObject:
     """Return an idle pod on the node."""
-    return {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {"name": f"demo-{node.number}-{number}", "namespace": "default", "labels": {"app": "demo"}},
-        "spec": {
-            "automountServiceAccountToken": False,
-            "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
-            "nodeName": node.name,
-            "terminationGracePeriodSeconds": 1,
-            "tolerations": TOLERATE_ALL,
-        },
+    spec = {
+        "automountServiceAccountToken": False,
+        "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
+        "nodeName": node.name,
+        "terminationGracePeriodSeconds": 1,
+        "tolerations": TOLERATE_ALL,
     }
+    return kube_object("v1", "Pod", f"demo-{node.number}-{number}", "default", {"app": "demo"}, spec=spec)
 
 
 def daemon_set(workload: WorkloadSpec) -> KubeObject:
@@ -148,29 +149,21 @@ def stateful_set(workload: WorkloadSpec, nodes: Sequence[LabNode], claims: Seque
 def local_volume(name: str, node: LabNode, claim: KubeObject, **fields: KubeObject) -> KubeObject:
     """Return a PersistentVolume on the node that fits the claim; `fields` are added to its spec."""
     on_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": [node.name]}
-    return {
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": node.name}},
-        "spec": {
-            "accessModes": claim["spec"]["accessModes"],
-            "capacity": claim["spec"]["resources"]["requests"],
-            **fields,
-            "storageClassName": STORAGE_CLASS,
-            "local": {"path": f"/var/lib/volumes/{name}"},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
-        },
+    spec = {
+        "accessModes": claim["spec"]["accessModes"],
+        "capacity": claim["spec"]["resources"]["requests"],
+        **fields,
+        "storageClassName": STORAGE_CLASS,
+        "local": {"path": f"/var/lib/volumes/{name}"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
     }
+    return kube_object("v1", "PersistentVolume", name, labels={"kubernetes.io/hostname": node.name}, spec=spec)
 
 
 def volume_claim(name: str, size: int) -> KubeObject:
     """Return a ReadWriteOnce claim template; `size` is in bytes, rounded down to MiB."""
-    return {
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "metadata": {"name": name},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": f"{size >> 20}Mi"}}},
-    }
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": f"{size >> 20}Mi"}}}
+    return kube_object("v1", "PersistentVolumeClaim", name, spec=spec)
 
 
 def host_path(name: str, path: str) -> dict[str, Any]:
@@ -179,13 +172,29 @@ def host_path(name: str, path: str) -> dict[str, Any]:
 
 
 def _workload(kind: str, workload: WorkloadSpec, **fields: Any) -> KubeObject:
-    return {
-        "apiVersion": "apps/v1",
-        "kind": kind,
-        "metadata": {"name": workload.name, "namespace": workload.namespace, "labels": workload.all_labels},
-        "spec": {
-            "selector": {"matchLabels": dict(workload.match)},
-            "template": {"metadata": {"labels": workload.all_labels}, "spec": workload.spec},
-            **fields,
-        },
-    }
+    labels = {**workload.match, **workload.labels}
+    template = {"metadata": {"labels": labels}, "spec": workload.spec}
+    spec = {"selector": {"matchLabels": dict(workload.match)}, "template": template, **fields}
+    return kube_object("apps/v1", kind, workload.name, workload.namespace, labels, spec=spec)
+
+
+def rule(group: str, resources: Sequence[str], verbs: Sequence[str], names: Sequence[str] = ()) -> KubeObject:
+    """Return an RBAC PolicyRule, restricted to the `resourceNames` in `names` if there are any."""
+    base: KubeObject = {"apiGroups": [group], "resources": list(resources), "verbs": list(verbs)}
+    return base | ({"resourceNames": list(names)} if names else {})
+
+
+def role_with_binding(
+    name: str, account: tuple[str, str], rules: Sequence[KubeObject], *, namespace: str = ""
+) -> list[KubeObject]:
+    """Return a Role and RoleBinding, or a ClusterRole and ClusterRoleBinding without a `namespace`.
+
+    Both objects are called `name`. `account` is the (namespace, name) of the ServiceAccount.
+    """
+    kind = "Role" if namespace else "ClusterRole"
+    role = {"apiGroup": _RBAC, "kind": kind, "name": name}
+    subject = {"kind": "ServiceAccount", "name": account[1], "namespace": account[0]}
+    return [
+        kube_object(f"{_RBAC}/v1", kind, name, namespace, rules=list(rules)),
+        kube_object(f"{_RBAC}/v1", f"{kind}Binding", name, namespace, roleRef=role, subjects=[subject]),
+    ]

@@ -4,13 +4,12 @@ All regions trust one CA, whose key stays in the lab's directory. Patroni's DCS 
 certificate grants no access to it.
 """
 
-from base64 import b64encode
-from collections.abc import Mapping
 from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.lab.cluster.manifests import secret
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.topology import LabTopology
 from meshproof.model.fleet import DatabaseAccess
@@ -111,15 +110,5 @@ def _private_directory(path: Path) -> Path:
 
 def _secret(namespace: str, name: str, ca: CertificateAuthority, entry: str, pair: KeyPair) -> KubeObject:
     """Return a Secret with ca.crt, ENTRY.crt and ENTRY.key."""
-    files: Mapping[str, Path] = {
-        "ca.crt": ca.certificate_file,
-        f"{entry}.crt": pair.certificate,
-        f"{entry}.key": pair.key,
-    }
-    return {
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "metadata": {"name": name, "namespace": namespace, "labels": {"app": "cockroachdb"}},
-        "type": "Opaque",
-        "data": {file: b64encode(path.read_bytes()).decode() for file, path in files.items()},
-    }
+    files = {"ca.crt": ca.certificate_file, f"{entry}.crt": pair.certificate, f"{entry}.key": pair.key}
+    return secret(namespace, name, {file: files[file].read_bytes() for file in files}, labels={"app": "cockroachdb"})

@@ -1,6 +1,6 @@
 """Manifests for Patroni's distributed configuration store (DCS): etcd with one member per region."""
 
-from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, stateful_set, volume_claim
+from meshproof.lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, service, stateful_set, volume_claim
 from meshproof.lab.database.certificates import DCS_NAME, DCS_NODE_SECRET
 from meshproof.lab.database.standin import ETCD_IMAGE, UID
 from meshproof.lab.kube.objects import KubeObject
@@ -25,19 +25,9 @@ def member_host(plan: DatabasePlan, region: str) -> str:
 def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: LabNode) -> list[KubeObject]:
     """Return the headless Service, the StatefulSet and its volume on `node`."""
     namespace = plan.namespace(region.name)
-    service = {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {"name": DCS_NAME, "namespace": namespace, "labels": dict(_LABELS)},
-        "spec": {
-            "clusterIP": "None",
-            # Members must resolve each other before any is ready.
-            "publishNotReadyAddresses": True,
-            "ports": [{"name": name, "port": port, "protocol": "TCP", "targetPort": name} for name, port in _PORTS],
-            "selector": dict(_LABELS),
-            "type": "ClusterIP",
-        },
-    }
+    ports = [{"name": name, "port": port, "protocol": "TCP", "targetPort": name} for name, port in _PORTS]
+    # Members must resolve each other before any is ready.
+    headless = service(namespace, DCS_NAME, _LABELS, clusterIP="None", publishNotReadyAddresses=True, ports=ports)
     container = {
         "name": "etcd",
         "image": ETCD_IMAGE,
@@ -60,7 +50,7 @@ def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: 
         ],
     }
     workload = WorkloadSpec(namespace, DCS_NAME, spec, _LABELS)
-    return [service, *stateful_set(workload, [node], [volume_claim("datadir", _DATA_BYTES)])]
+    return [headless, *stateful_set(workload, [node], [volume_claim("datadir", _DATA_BYTES)])]
 
 
 def _arguments(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> list[str]:

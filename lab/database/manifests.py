@@ -13,18 +13,16 @@ from meshproof.lab.cluster.manifests import (
     TOLERATE_ALL,
     WorkloadSpec,
     config_map,
+    service,
     service_account,
     stateful_set,
     volume_claim,
 )
 from meshproof.lab.database import dcs, standin
 from meshproof.lab.database.certificates import DCS_CLIENT_SECRET
-from meshproof.lab.database.patroni import configuration
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model.plan import DatabasePlan
-
-DATA_FOLDER = "/cockroach/cockroach-data"
 
 _LABELS = {"app": "cockroachdb"}
 _CERTIFICATES = "certs"
@@ -45,9 +43,10 @@ def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> lis
     # Only network policies select on this label.
     region_labels = {policy.region_label: region.name} if policy and policy.region_label else {}
     workload = WorkloadSpec(namespace, plan.service, _pod_spec(topology, region, plan), _LABELS, region_labels)
+    ports = [{"name": name, "port": port, "protocol": "TCP", "targetPort": name} for name, port in _ports(plan)]
     return [
-        _service(plan, namespace, plan.service, {"clusterIP": "None", "publishNotReadyAddresses": True}),
-        _service(plan, namespace, plan.public_service, {"clusterIP": cluster_ip, "clusterIPs": [cluster_ip]}),
+        service(namespace, plan.service, _LABELS, clusterIP="None", publishNotReadyAddresses=True, ports=ports),
+        service(namespace, plan.public_service, _LABELS, clusterIP=cluster_ip, clusterIPs=[cluster_ip], ports=ports),
         *(_patroni_objects(topology, region, plan, workers[-1]) if topology.database else ()),
         *stateful_set(workload, nodes, claims),
     ]
@@ -57,7 +56,7 @@ def _pod_spec(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> d
     container = {
         "name": "cockroachdb",
         "image": PAUSE_IMAGE,
-        "ports": _container_ports(plan),
+        "ports": [{"name": name, "containerPort": port, "protocol": "TCP"} for name, port in _ports(plan)],
         "resources": _resources(plan),
     }
     spec: dict[str, Any] = {
@@ -70,7 +69,7 @@ def _pod_spec(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> d
         return spec
     container["volumeMounts"] = [
         {"name": _CERTIFICATES, "mountPath": plan.certificate_folder},
-        {"name": "datadir", "mountPath": DATA_FOLDER},
+        {"name": "datadir", "mountPath": standin.DATA_FOLDER},
     ]
     spec |= {
         "serviceAccountName": plan.service_account,
@@ -113,12 +112,11 @@ def _patroni_objects(
     topology: LabTopology, region: LabRegion, plan: DatabasePlan, dcs_node: LabNode
 ) -> list[KubeObject]:
     namespace = plan.namespace(region.name)
-    member = configuration(
+    member = standin.configuration(
         plan,
         region.name,
         host=f"{plan.service}-0.{plan.service}.{plan.zone(region.name)}",
         dcs_endpoint=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
-        folders=standin.member_paths(DATA_FOLDER),
     )
     budget = {
         "apiVersion": "policy/v1",
@@ -140,37 +138,11 @@ def _readiness_probe(path: str) -> dict[str, Any]:
     return {"httpGet": request, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 2}
 
 
-def _container_ports(plan: DatabasePlan) -> list[dict[str, Any]]:
-    return [{"name": name, "containerPort": port, "protocol": "TCP"} for name, port in _ports(plan)]
-
-
 def _ports(plan: DatabasePlan) -> tuple[tuple[str, int], ...]:
     return (("grpc", plan.sql_port), ("http", plan.console_port))
 
 
 def _resources(plan: DatabasePlan) -> dict[str, Any]:
-    requests = {
-        name: quantity
-        for name, quantity in (
-            ("cpu", f"{plan.cpu}m" if plan.cpu else None),
-            ("memory", str(plan.memory) if plan.memory else None),
-        )
-        if quantity
-    }
+    quantities = {"cpu": plan.cpu and f"{plan.cpu}m", "memory": plan.memory and str(plan.memory)}
+    requests = {name: quantity for name, quantity in quantities.items() if quantity}
     return {"requests": requests, "limits": requests} if requests else {}
-
-
-def _service(plan: DatabasePlan, namespace: str, name: str, address: KubeObject) -> KubeObject:
-    return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {"name": name, "namespace": namespace, "labels": dict(_LABELS)},
-        "spec": {
-            **address,
-            "ports": [
-                {"name": name, "port": port, "protocol": "TCP", "targetPort": name} for name, port in _ports(plan)
-            ],
-            "selector": dict(_LABELS),
-            "type": "ClusterIP",
-        },
-    }

@@ -109,7 +109,7 @@ class LabControl:
         """
         arguments = str(self.folder.path), str(timeout.total_seconds())
         try:
-            command = self._entry.module_command("meshproof.lab.cluster.readiness", *arguments)
+            command = self._entry.module_command("meshproof.lab.kubeadm.readiness", *arguments)
         except ProvisionError as error:
             raise FaultError(str(error)) from error
         # Let the child's timeout expire first, because its error names the failing check.

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self, TypeAlias
 
 import aiohttp
@@ -22,6 +21,7 @@ import aiohttp
 from meshproof.lab.kube.objects import KubeObject as KubeObject
 from meshproof.lab.kube.objects import Resource as Resource
 from meshproof.lab.runtime import netns as namespaces
+from meshproof.lab.runtime.identities import ApiIdentity
 from meshproof.lab.runtime.kernel import KernelError
 
 log = logging.getLogger(__name__)
@@ -58,21 +58,7 @@ ENDPOINT_SLICES = Resource("discovery.k8s.io", "v1", "endpointslices", "Endpoint
 
 
 class ApiError(Exception):
-    """The API server refused a request.
-
-    Attributes:
-        code: the HTTP status; 0 when the server was not reached.
-        reason: Kubernetes' word for it: "NotFound", "AlreadyExists".
-        message: the server's sentence.
-        request: method and path.
-    """
-
-    def __init__(self, code: int, reason: str, message: str, request: str) -> None:
-        super().__init__(f"{request}: {code} {reason}: {message}")
-        self.code = code
-        self.reason = reason
-        self.message = message
-        self.request = request
+    """The API server refused a request. The message has the method, path, HTTP status, reason and server's message."""
 
 
 class NotFound(ApiError):  # noqa: N818 - Kubernetes' own names for its answers
@@ -103,7 +89,7 @@ def error_from_status(status: Mapping[str, Any], code: int, request: str) -> Api
     code = int(status.get("code") or code)
     reason = str(status.get("reason") or "")
     kind = AlreadyExists if reason == "AlreadyExists" else _BY_CODE.get(code, ApiError)
-    return kind(code, reason, str(status.get("message") or ""), request)
+    return kind(f"{request}: {code} {reason}: {status.get('message') or ''}")
 
 
 @dataclass(frozen=True)
@@ -120,6 +106,8 @@ class ChangeKind(Enum):
     ADDED = "ADDED"
     MODIFIED = "MODIFIED"
     DELETED = "DELETED"
+    BOOKMARK = "BOOKMARK"
+    """Nothing has changed up to the object's version. A reflector's handlers never see it."""
 
 
 @dataclass(frozen=True)
@@ -129,13 +117,6 @@ class Change:
     kind: ChangeKind
     object: KubeObject
     previous: KubeObject | None = None
-
-
-@dataclass(frozen=True)
-class Bookmark:
-    """Nothing has changed up to this version."""
-
-    resource_version: str
 
 
 class ApiClient:
@@ -170,9 +151,7 @@ class ApiClient:
         self._watches = self._session(0, aiohttp.ClientTimeout(total=None, sock_connect=REQUEST_TIMEOUT_S))
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_exception: object) -> None:
         for session in (self._requests, self._watches):
             if session is not None:
                 await session.close()
@@ -221,7 +200,7 @@ class ApiClient:
                 raw = await response.read()
                 code = response.status
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise Unreachable(0, "Unreachable", _describe(error), name) from error
+            raise _unreachable(name, error) from error
         answer = _decode(raw)
         if code >= 400:
             raise error_from_status(answer, code, name)
@@ -280,7 +259,7 @@ class ApiClient:
 
     async def watch(
         self, resource: Resource, resource_version: str, namespace: str | None = None, **query: str
-    ) -> AsyncIterator[Change | Bookmark]:
+    ) -> AsyncIterator[Change]:
         """Yields the changes after `resource_version` until the server ends the watch.
 
         Raises:
@@ -305,12 +284,13 @@ class ApiClient:
                     event = json.loads(line)
                     if event["type"] == "ERROR":
                         raise error_from_status(event["object"], 500, name)
-                    if event["type"] == "BOOKMARK":
-                        yield Bookmark(event["object"]["metadata"]["resourceVersion"])
-                    else:
-                        yield Change(ChangeKind(event["type"]), event["object"])
+                    yield Change(ChangeKind(event["type"]), event["object"])
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise Unreachable(0, "Unreachable", _describe(error), name) from error
+            raise _unreachable(name, error) from error
+
+
+Clients: TypeAlias = Mapping[tuple[str, ApiIdentity], ApiClient]
+"""API clients by region and identity."""
 
 
 class Reflector:
@@ -359,7 +339,9 @@ class Reflector:
                     version = await self._list()
                     delay = RETRY_FIRST_S
                 async for change in self._client.watch(self.resource, version, self._namespace, **self._query):
-                    version = self._take(change)
+                    if change.kind is not ChangeKind.BOOKMARK:
+                        self._publish(change)
+                    version = _version(change.object)
                     delay = RETRY_FIRST_S
                 await asyncio.sleep(RETRY_FIRST_S)  # a server that ends watches at once must not make this a busy loop
             except Gone:
@@ -384,12 +366,6 @@ class Reflector:
                 self._publish(Change(ChangeKind.MODIFIED, obj))
         self.synced.set()
         return answer.resource_version
-
-    def _take(self, change: Change | Bookmark) -> str:
-        if isinstance(change, Bookmark):
-            return change.resource_version
-        self._publish(change)
-        return _version(change.object)
 
     def _publish(self, change: Change) -> None:
         key = _key(change.object)
@@ -466,8 +442,8 @@ def _decode(raw: bytes) -> KubeObject:
     return answer if isinstance(answer, dict) else {"message": str(answer)}
 
 
-def _describe(error: BaseException) -> str:
-    return str(error) or type(error).__name__
+def _unreachable(request: str, error: BaseException) -> Unreachable:
+    return Unreachable(f"{request}: 0 Unreachable: {str(error) or type(error).__name__}")
 
 
 async def _lines(stream: aiohttp.StreamReader) -> AsyncIterator[bytes]:

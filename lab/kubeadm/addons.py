@@ -12,9 +12,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, get_args
 
-from meshproof.lab.calico.authentication import supports_tcp_md5
 from meshproof.lab.kubeadm import images, rootfs
 from meshproof.lab.kubeadm.settings import KubeadmSettings
+from meshproof.lab.runtime.kernel import supports_tcp_md5
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import LabTopology
 from meshproof.model.fleet import ClusterHandle

@@ -5,6 +5,7 @@ Connections are relayed from the administrator's address through the internet ga
 """
 
 import asyncio
+import contextlib
 import logging
 import socket
 import sys
@@ -14,13 +15,53 @@ from functools import partial
 from pathlib import Path
 
 from meshproof.lab.kube.client import ApiClient
-from meshproof.lab.kubeadm import mesh, relay, remote_pods
-from meshproof.lab.kubeadm.network_policy import Enforcer, name_pod_namespaces
+from meshproof.lab.kubeadm import mesh
+from meshproof.lab.kubeadm.network_policy import Enforcer, name_pod_namespaces, sync_remote_pods
 from meshproof.lab.runtime import netns
 from meshproof.lab.runtime.identities import ADMIN, ApiIdentity, ClusterPki
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import API_SERVER_PORT, INTERNET, LabRegion, LabTopology
 from meshproof.model.plan import Cni
+
+_CHUNK_BYTES = 1 << 18
+_KEEPALIVE = (
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5),
+    (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 20_000),
+)
+"""A client's own keepalives end at the relay, and would never detect a server that lost power."""
+
+
+async def listen(listener: socket.socket, host: str, port: int) -> asyncio.Server:
+    """Forward each connection on `listener` to `host` and `port`, without terminating TLS."""
+
+    async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            far_reader, far_writer = await asyncio.open_connection(host, port, limit=_CHUNK_BYTES)
+        except OSError:
+            writer.transport.abort()
+            return
+        for level, option, value in _KEEPALIVE:
+            far_writer.get_extra_info("socket").setsockopt(level, option, value)
+        try:
+            await asyncio.gather(_pass_on(reader, far_writer), _pass_on(far_reader, writer))
+        finally:
+            for end in (writer, far_writer):
+                end.transport.abort()
+
+    return await asyncio.start_server(connected, sock=listener, limit=_CHUNK_BYTES)
+
+
+async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copy until EOF. An error aborts the connection."""
+    with contextlib.suppress(OSError):
+        while data := await reader.read(_CHUNK_BYTES):
+            writer.write(data)
+            await writer.drain()
+        writer.write_eof()
+        return
+    writer.transport.abort()
 
 
 async def _serve(
@@ -28,7 +69,7 @@ async def _serve(
 ) -> None:
     for region, sockets in listeners.items():
         for listener in sockets:
-            await relay.listen(listener, str(region.nodes[0].public_address), API_SERVER_PORT)
+            await listen(listener, str(region.nodes[0].public_address), API_SERVER_PORT)
     if topology.simulated_cni:
         await mesh.run(topology, partial(_client, folder))
     elif topology.cni is Cni.NATIVE:
@@ -44,7 +85,7 @@ async def _enforce_policy(folder: LabFolder, topology: LabTopology) -> None:
         enforcers = {region.name: Enforcer(region, client) for region, client in clients.items()}
         for region, client in clients.items():
             tasks.create_task(enforcers[region.name].run())
-            tasks.create_task(remote_pods.sync(topology.plan, region.plan, client, enforcers))
+            tasks.create_task(sync_remote_pods(topology.plan, region.plan, client, enforcers))
 
 
 def _client(folder: LabFolder, region: LabRegion, identity: ApiIdentity) -> ApiClient:

@@ -4,15 +4,14 @@ import os
 import sys
 from functools import partial
 
-from meshproof.lab.cluster import readiness
 from meshproof.lab.kube.reader import UnreadableError
-from meshproof.lab.kubeadm import addons, nodes, rootfs, routes, workloads
+from meshproof.lab.kubeadm import addons, nodes, readiness, rootfs, workloads
 from meshproof.lab.kubeadm.settings import InstallStage, KubeadmSettings
 from meshproof.lab.network import fabric
 from meshproof.lab.runtime import netns
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.runtime.stages import Stage
-from meshproof.lab.runtime.supervisor import ContainerConfig, Daemon, StartError, Supervisor
+from meshproof.lab.runtime.supervisor import ContainerConfig, StartError, Supervisor
 from meshproof.lab.topology import INTERNET, LabNode, LabRegion
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.provision.bootstrap.cluster import bootstrap
@@ -41,22 +40,18 @@ class LabContainer:
         fabric.build(self._topology)
         self._supervisor.record(Stage.FABRIC)
         if self._topology.cni is Cni.NATIVE and self._settings.until != InstallStage.KUBERNETES:
-            routes.add_routes(self._topology)
+            fabric.add_native_routes(self._topology)
         nodes.write_disks(self._folder, self._topology)
 
     def _start_nodes(self) -> None:
-        self._supervisor.start(Daemon("internet", "meshproof.lab.network.internet"))
-        self._supervisor.start(
-            Daemon("resolver", "meshproof.lab.network.resolver", (str(self._topology.plan.dns.external_name),))
-        )
+        start, folder = self._supervisor.start, str(self._folder.path)
+        start("internet", "meshproof.lab.network.internet")
+        start("resolver", "meshproof.lab.network.resolver", str(self._topology.plan.dns.external_name))
         if self._topology.wide_area:
-            self._supervisor.start(Daemon("wide-area", "meshproof.lab.network.wide_area", (str(self._folder.path),)))
+            start("wide-area", "meshproof.lab.network.wide_area", folder)
         if self._topology.encapsulation is Encapsulation.IPIP:
-            self._supervisor.start(
-                Daemon("ipip", "meshproof.lab.kubeadm.ipip", tuple(node.netns for node in self._topology.nodes))
-            )
-        arguments = (str(self._folder.path), *map(str, self._listeners))
-        self._supervisor.start(Daemon("agents", "meshproof.lab.kubeadm.agents", arguments, listeners=True))
+            start("ipip", "meshproof.lab.kubeadm.ipip", *(node.netns for node in self._topology.nodes))
+        start("agents", "meshproof.lab.kubeadm.agents", folder, *map(str, self._listeners), listeners=True)
         for node in self._topology.nodes:
             self._supervisor.fork(node.name, partial(self._run_node, node))
         self._supervisor.fork("bootstrap", self._install)

@@ -15,10 +15,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from meshproof.lab.cluster import rbac
-from meshproof.lab.cluster.manifests import host_path, namespace, service_account
-from meshproof.lab.cluster.mesh import PodNetwork
-from meshproof.lab.cluster.profiles import profile_of
+from meshproof.lab.calico import seed as calico
+from meshproof.lab.calico.cni import CalicoPodNetwork
+from meshproof.lab.calico.mesh import CalicoMesh
+from meshproof.lab.cilium import seed as cilium
+from meshproof.lab.cilium.cni import CiliumPodNetwork
+from meshproof.lab.cilium.mesh import CiliumMesh
+from meshproof.lab.cluster.manifests import host_path
 from meshproof.lab.kube.client import PODS, ApiClient, KubeObject
 from meshproof.lab.kubeadm import cni_plugin
 from meshproof.lab.kubeadm.images import CNI_PLUGIN
@@ -46,15 +49,8 @@ _BOOT_POLL_S = 0.25
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     """Return the CNI's objects in creation order."""
-    seed = profile_of(topology).seed
-    return [
-        *map(namespace, seed.namespaces()),
-        *seed.kinds(),
-        *(service_account(*account) for account in seed.service_accounts()),
-        *rbac.mesh_roles(topology.cni),
-        *seed.objects(topology, region),
-        *(_with_plugin(each, topology.cni) for each in seed.workloads(topology, region)),
-    ]
+    build = calico.objects if topology.cni is Cni.CALICO_BGP else cilium.objects
+    return [_with_plugin(each, topology.cni) for each in build(topology, region)]
 
 
 def _with_plugin(workload: KubeObject, cni: Cni) -> KubeObject:
@@ -81,14 +77,14 @@ def _with_plugin(workload: KubeObject, cni: Cni) -> KubeObject:
 
 async def run(topology: LabTopology, connect: Callable[[LabRegion, ApiIdentity], ApiClient]) -> None:
     """Run the CNI of all regions until cancelled. The nodes' network namespaces must exist."""
-    module = profile_of(topology).mesh
+    kind: type[CalicoMesh | CiliumMesh] = CalicoMesh if topology.cni is Cni.CALICO_BGP else CiliumMesh
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         clients = {
             (region.name, identity): await stack.enter_async_context(connect(region, identity))
             for region in topology.regions
-            for identity in (ADMIN, *module.IDENTITIES)
+            for identity in (ADMIN, *kind.IDENTITIES)
         }
-        mesh = module.create(topology, clients)
+        mesh = kind(topology, clients)
         tasks.create_task(mesh.run())
         for region in topology.regions:
             client, network = clients[region.name, ADMIN], mesh.network(region.name)
@@ -119,7 +115,7 @@ class _Sandbox:
 class CniServer:
     """Serves the calls of one node's CNI plugin, and names each pod's network namespace "REGION.NAMESPACE.POD"."""
 
-    def __init__(self, node: LabNode, client: ApiClient, network: PodNetwork) -> None:
+    def __init__(self, node: LabNode, client: ApiClient, network: CalicoPodNetwork | CiliumPodNetwork) -> None:
         self._node = node
         self._client = client
         self._network = network

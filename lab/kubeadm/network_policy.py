@@ -2,6 +2,9 @@
 
 Neither Debian nor conda-forge packages an enforcer, so this reuses the translation of the Calico lab. It also names the
 pods' network namespaces as the CNIs' stand-ins do, for `exec` and for outages. Pods of another CNI are not policed.
+
+A NetworkPolicy selects only local pods by label, and a remote pod CIDR would admit every pod in it (NET-POL-011).
+The database's policy therefore has an `ipBlock` for each allowed pod of the other clusters.
 """
 
 from __future__ import annotations
@@ -9,27 +12,34 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint
 from meshproof.lab.calico.policy.endpoints import pod_endpoints
 from meshproof.lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
 from meshproof.lab.calico.policy.objects import builtin_tiers
 from meshproof.lab.calico.resources import read_all
-from meshproof.lab.kube.client import NAMESPACES, PODS, ApiClient, Reflector, synced
+from meshproof.lab.kube.client import NAMESPACES, PODS, ApiClient, ApiError, Reflector, synced
+from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.kubeadm.power import node_roots
-from meshproof.lab.policy.rules import PodRules
-from meshproof.lab.policy.table import policy_table
+from meshproof.lab.policy.table import PodRules, policy_table
 from meshproof.lab.runtime import kernel, netns
-from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.lab.topology import LabRegion, LabTopology, policy_in
+from meshproof.model.plan import Plan, PolicyRole, RegionPlan
+from meshproof.provision.addons.policy import kubernetes_policy
 
 log = logging.getLogger(__name__)
 
 POLICY_TABLE, GUARD_TABLE = "ip network-policy", "ip pod-guard"
 POLL_S = 0.1
+
+SYNCED = "meshproof/sync-remote-pods"
+"""The annotation of the policies whose spec is kept up to date. Remove it to edit one by hand."""
 
 
 @dataclass(frozen=True)
@@ -167,3 +177,44 @@ table {GUARD_TABLE} {{
     }}
 }}
 """
+
+
+def database_policies(plan: Plan, region: RegionPlan) -> list[KubeObject]:
+    """Return the initial policy, without remote pods, for the database and probe namespaces."""
+    namespaces = _namespaces(plan, region)
+    policy = kubernetes_policy(plan, policy_in(*namespaces), region, lambda _role, _region: ())
+    return [
+        policy | {"metadata": policy["metadata"] | {"namespace": namespace, "annotations": {SYNCED: "true"}}}
+        for namespace in namespaces
+    ]
+
+
+def _namespaces(plan: Plan, region: RegionPlan) -> tuple[str, str]:
+    return database_of(plan).namespace(region.name), "meshproof"
+
+
+async def sync_remote_pods(
+    plan: Plan, region: RegionPlan, client: ApiClient, enforcers: Mapping[str, Enforcer]
+) -> None:
+    """Update the region's annotated policies whenever the pods of the other regions change, until cancelled."""
+
+    def cidrs(role: PolicyRole, remote: RegionPlan) -> list[str]:
+        pods = enforcers[remote.name].pods
+        return sorted(f"{pod.address}/32" for pod in pods if pod.selectable.labels.get(role.key) == role.value)
+
+    applied = None
+    while True:
+        await asyncio.sleep(POLL_S)
+        if (current := [enforcer.generation for enforcer in enforcers.values()]) == applied:
+            continue
+        spec = kubernetes_policy(plan, policy_in(*_namespaces(plan, region)), region, cidrs)["spec"]
+        try:
+            for metadata in [
+                policy["metadata"] for policy in enforcers[region.name].policies if policy["spec"] != spec
+            ]:
+                if SYNCED in metadata.get("annotations", {}):
+                    await client.patch(NETWORK_POLICIES, metadata["name"], {"spec": spec}, metadata["namespace"])
+            applied = current
+        except ApiError as error:
+            log.warning("%s: %s", region.name, error)
+            await asyncio.sleep(1)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from pathlib import Path
 
+from meshproof.lab.runtime import cgroups
 from meshproof.lab.runtime.paths import host_tree
 from meshproof.lab.topology import LabNode
 
@@ -10,8 +11,7 @@ from meshproof.lab.topology import LabNode
 def power_off(nodes: Iterable[LabNode]) -> str:
     """Return a shell script that kills all processes of the nodes and waits until they exit."""
     loop = f"for disk in {' '.join(str(host_tree(node.name)) for node in nodes)}; do"
-    # See `cgroups.thaw`. The file is missing with cgroup v2.
-    thaw = '(echo THAWED | find "$(cat $disk/freezer)" -name freezer.state -exec tee {} +) >/dev/null 2>&1 || true'
+    thaw = cgroups.THAW.format('"$(cat $disk/freezer)"')  # the file is missing with cgroup v2
     return (
         f"{loop} touch $disk/off; if read -r pid < $disk/pid; then kill -KILL $pid; fi; done\n"
         f"{loop} while [ -s $disk/pid ]; do {thaw}; sleep 0.05; done; done\n"

@@ -21,7 +21,7 @@ from meshproof.lab.cluster.manifests import (
 )
 from meshproof.lab.database import standin
 from meshproof.lab.kube.objects import KubeObject
-from meshproof.lab.kubeadm import mesh, operator, remote_pods
+from meshproof.lab.kubeadm import mesh, network_policy, operator
 from meshproof.lab.runtime.namespace_exec import command_at
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import LabRegion, LabTopology
@@ -63,7 +63,7 @@ def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject])
         ),
         *(sample_pod(node, number) for node, number in samples),
         *verifier_roles(topology.plan, region.name),
-        *(remote_pods.policies(topology.plan, region.plan) if topology.cni is Cni.NATIVE else ()),
+        *(network_policy.database_policies(topology.plan, region.plan) if topology.cni is Cni.NATIVE else ()),
     ]
     return list(operator.convert(items, plan, region.name)) if plan.operator else items
 

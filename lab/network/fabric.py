@@ -5,7 +5,6 @@ named after its remote end, and its alias is the cloud's name for that instance,
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from socket import if_nametoindex
@@ -51,25 +50,10 @@ _SYSCTLS = {
 }
 
 
-@dataclass(frozen=True)
-class GatewayLink:
-    """The /30 link between a VPC router and the internet."""
-
-    region: str
-    router_address: IPv4Interface
-    internet_address: IPv4Interface
-
-
-def gateway_links(topology: LabTopology) -> tuple[GatewayLink, ...]:
-    """Return the internet gateway link of each region."""
-    return tuple(
-        GatewayLink(
-            region.name,
-            IPv4Interface((_GATEWAY_LINKS + 4 * region.index + 1, 30)),
-            IPv4Interface((_GATEWAY_LINKS + 4 * region.index + 2, 30)),
-        )
-        for region in topology.regions
-    )
+def _gateway_link(region: LabRegion) -> tuple[IPv4Interface, IPv4Interface]:
+    """Return the router's and the internet's address on the /30 link between them."""
+    network = _GATEWAY_LINKS + 4 * region.index
+    return IPv4Interface((network + 1, 30)), IPv4Interface((network + 2, 30))
 
 
 def namespaces(topology: LabTopology) -> tuple[str, ...]:
@@ -132,7 +116,7 @@ def _create_links(topology: LabTopology, region: LabRegion) -> None:
 
 def _configure_router(topology: LabTopology, region: LabRegion) -> None:
     """Configure the router's interfaces and routes, and blackhole the unused part of the VPC CIDR."""
-    gateway = gateway_links(topology)[region.index]
+    router_address, internet_address = _gateway_link(region)
     rate = IPIP_PEERING_RATE if topology.encapsulation is Encapsulation.IPIP else PEERING_RATE
     with kernel.netlink(region.router) as net:
         for subnet in region.plan.node_cidrs:
@@ -140,8 +124,8 @@ def _configure_router(topology: LabTopology, region: LabRegion) -> None:
         bridge = if_nametoindex(SUBNET_BRIDGE)
         for node in region.nodes:
             net.set_up(node.alias, ifalias=node.name, master=bridge)
-        net.set_up(INTERNET, gateway.router_address, ifalias=cloud.gateway_name(topology, region.name))
-        net.set_route("default", via=gateway.internet_address.ip)
+        net.set_up(INTERNET, router_address, ifalias=cloud.gateway_name(topology, region.name))
+        net.set_route("default", via=internet_address.ip)
         net.set_route(region.plan.network, type="blackhole")
         for other, local, remote in peering_ends(topology, region):
             net.set_up(other.name, local, ifalias=cloud.peering_name(topology, region.name, other.name))
@@ -154,10 +138,11 @@ def _configure_internet(topology: LabTopology) -> None:
     with kernel.netlink(INTERNET) as net:
         for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS, RESOLVER):
             net.set_up("lo", IPv4Interface(address))
-        for link, region in zip(gateway_links(topology), topology.regions, strict=True):
-            net.set_up(link.region, link.internet_address)
+        for region in topology.regions:
+            router_address, internet_address = _gateway_link(region)
+            net.set_up(region.name, internet_address)
             # ssh and kubectl do not bind a source address.
-            net.set_route(region.public_cidr, via=link.router_address.ip, prefsrc=str(ADMIN_ADDRESS))
+            net.set_route(region.public_cidr, via=router_address.ip, prefsrc=str(ADMIN_ADDRESS))
 
 
 def _write_sysctl(key: str, value: str) -> None:
@@ -167,3 +152,15 @@ def _write_sysctl(key: str, value: str) -> None:
     except FileNotFoundError:
         if not key.startswith("net/ipv6/"):  # the kernel may lack IPv6
             raise
+
+
+def add_native_routes(topology: LabTopology) -> None:
+    """Route the pod and service CIDRs after `build`. The first node's kube-proxy serves the region's ClusterIPs."""
+    for region in topology.regions:
+        routes = {node.block: node.address for node in region.nodes}
+        routes[region.plan.service_cidr] = region.nodes[0].address
+        for other, _, peer_address in peering_ends(topology, region):
+            routes[other.plan.pod_cidr] = routes[other.plan.service_cidr] = peer_address.ip
+        with kernel.netlink(region.router) as router:
+            for destination, next_hop in routes.items():
+                router.set_route(destination, via=next_hop, proto="static")

@@ -1,4 +1,4 @@
-"""Render the compiled policy of one node as an nftables table.
+"""Define compiled policy as ordered per-pod rules on IP addresses, and render that of a node as an nftables table.
 
 The forward hook accepts established connections. A new connection traverses the source pod's egress chain and then the
 destination pod's ingress chain, for whichever is local. The input hook filters traffic from pods to their node. Traffic
@@ -7,15 +7,85 @@ from a node to its pods is not filtered, as in Calico and Cilium. Pods without p
 For debugging, chains are named by direction and veth (`egress-DEVICE`), and rules have counters and name their policy.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
-from ipaddress import IPv4Network, collapse_addresses
+from __future__ import annotations
 
-from meshproof.lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum
+from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 
 _PORT_PROTOCOLS = "{ tcp, udp, sctp }"
 _MAX_COMMENT_BYTES = 127
 
 _Sets = Mapping[frozenset[IPv4Network], str]
+
+
+class FilterAction(str, Enum):
+    """The verdict for a matching packet."""
+
+    ACCEPT = "accept"
+    DROP = "drop"
+    PASS = "pass"  # noqa: S105 - a verdict
+    """Continue with the next chain, as between Calico tiers."""
+
+
+@dataclass(frozen=True)
+class PacketMatch:
+    """The match criteria of a rule. All must match; None matches anything and an empty collection nothing.
+
+    The `not_` fields list exclusions.
+
+    Attributes:
+        peers: source CIDRs for ingress, destination CIDRs for egress.
+        protocol: "tcp", "udp", "sctp", "icmp" or a protocol number as a string.
+        ports: inclusive (first, last) ranges of destination ports.
+    """
+
+    peers: frozenset[IPv4Network] | None = None
+    not_peers: frozenset[IPv4Network] = frozenset()
+    protocol: str | None = None
+    not_protocol: str | None = None
+    ports: tuple[tuple[int, int], ...] | None = None
+    not_ports: tuple[tuple[int, int], ...] = ()
+    source_ports: tuple[tuple[int, int], ...] | None = None
+    icmp_type: int | None = None
+    icmp_code: int | None = None
+
+
+@dataclass(frozen=True)
+class FilterRule:
+    """A packet filter rule. `comment` names the originating policy in `nft list` output."""
+
+    action: FilterAction
+    match: PacketMatch
+    comment: str = ""
+
+
+@dataclass(frozen=True)
+class FilterChain:
+    """The rules of one direction. The first match wins, and `default_action` applies if there is none.
+
+    PASS continues with `next_chain`, or accepts if that is None.
+    """
+
+    rules: tuple[FilterRule, ...]
+    default_action: FilterAction = FilterAction.DROP
+    next_chain: FilterChain | None = None
+
+
+@dataclass(frozen=True)
+class PodRules:
+    """The compiled policy of one pod.
+
+    Attributes:
+        device: the host-side veth.
+        ingress: None if no policy is enforced in that direction; likewise `egress`.
+    """
+
+    device: str
+    address: IPv4Address
+    ingress: FilterChain | None
+    egress: FilterChain | None
 
 
 def policy_table(name: str, pods: Iterable[PodRules], to_host: FilterAction = FilterAction.ACCEPT) -> str:

@@ -24,14 +24,21 @@ _PREFIX = "meshproof-"
 _V2_CONTROLLERS = frozenset({"cpu", "memory", "pids"})
 _V1_CONTROLLERS = _V2_CONTROLLERS | {"cpuset"}
 _STARTUP_GRACE_S = 300
-_REAPER = """\
+THAW = "(echo THAWED | find {} -name freezer.state -exec tee {{}} +) >/dev/null 2>&1 || true"
+"""A shell command that thaws cgroups and their descendants; format it with the shell words of their directories.
+
+runc freezes a container while it signals its processes, and leaves it frozen if it is killed in that time. With
+cgroup v1, SIGKILL does not end a frozen process, so its PID namespace never ends.
+"""
+
+_REAPER = f"""\
 cat >/dev/null
 settings=$1
 shift
 for group; do
     for attempt in $(seq 300); do
         [ ! -d "$group" ] || find "$group" -depth -type d -delete && break
-        echo THAWED | find "$@" -name freezer.state -exec tee {} + >/dev/null
+        {THAW.format('"$@"')}
         sleep 0.1
     done
 done
@@ -39,7 +46,7 @@ flock --exclusive --nonblock 1 || exit
 tac "$settings" | while read -r value file; do echo "$value" >"$file"; done
 : >"$settings"
 """
-"""Its standard input ends with the lab, and its standard output is the locked `ORIGINAL_SETTINGS`. See also `thaw`."""
+"""Its standard input ends with the lab, and its standard output is the locked `ORIGINAL_SETTINGS`."""
 
 
 def parents(membership: str, root: Path = ROOT) -> list[Path]:
@@ -113,16 +120,9 @@ def remove(groups: Iterable[Path]) -> None:
 
 
 def thaw(groups: Iterable[Path]) -> None:
-    """Thaw the cgroups and their descendants.
-
-    runc freezes a container while it signals its processes, and leaves it frozen if it is killed in that time. With
-    cgroup v1, SIGKILL does not end a frozen process, so its PID namespace never ends.
-    """
+    """Run `THAW` for the cgroups."""
     for group in groups:
-        for directory, _, files in os.walk(group):
-            if "freezer.state" in files:
-                with contextlib.suppress(OSError):  # removed in the meantime
-                    Path(directory, "freezer.state").write_text("THAWED")
+        subprocess.run(["sh", "-c", THAW.format('"$0"'), group], check=False)
 
 
 def _prepare_host(nodes: int, originals: TextIO) -> None:

@@ -1,9 +1,12 @@
-"""Configure a network namespace: links, addresses and routes with pyroute2, and rules with `nft`. All calls block."""
+"""Configure network namespaces with pyroute2 and `nft`, and detect kernel features. All calls block."""
 
 import os
+import socket
+import struct
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import cache
 from ipaddress import IPv4Interface
 from itertools import count
 from socket import if_nametoindex
@@ -12,6 +15,10 @@ from typing import Any
 from meshproof.lab.runtime import netns
 
 _PRIORITIES = count()
+
+_TCP_MD5SIG = 14
+# struct tcp_md5sig: peer, flags, prefix length, key length, device, key
+_SIGNATURE = struct.Struct("=H2x4s120xBBHi80s")
 
 
 class KernelError(Exception):
@@ -109,3 +116,16 @@ def schedule_first() -> None:
     except PermissionError:
         with suppress(PermissionError):
             os.nice(-20)
+
+
+@cache
+def supports_tcp_md5() -> bool:
+    """Return whether the kernel supports TCP MD5 signatures (RFC 2385, CONFIG_TCP_MD5SIG)."""
+    key = b"trial"
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
+        option = _SIGNATURE.pack(socket.AF_INET, socket.inet_aton("127.0.0.1"), 0, 0, len(key), 0, key)
+        try:
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_MD5SIG, option)
+        except OSError:
+            return False
+    return True

@@ -7,9 +7,10 @@ which have the form "REGION.NAMESPACE.POD". Pause processes are not signalled.
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 from meshproof.lab.runtime.netns import NETNS_DIR
@@ -19,10 +20,6 @@ TIMEOUT = timedelta(seconds=10)
 _POLL_INTERVAL_S = 0.01
 _STOPPED = "T"
 _EXITED = "ZX"
-
-
-class SignalTimeoutError(Exception):
-    """A signal had no effect on some processes within the timeout."""
 
 
 def processes(prefixes: Sequence[str]) -> dict[int, str]:
@@ -35,29 +32,14 @@ def processes(prefixes: Sequence[str]) -> dict[int, str]:
     return {pid: state for pid, state in _processes_in(namespaces) if state not in _EXITED}
 
 
-def stop(prefixes: Sequence[str]) -> None:
-    """Send SIGSTOP until all processes are stopped, including new ones. Raises SignalTimeoutError."""
-
-    def stop_running() -> dict[int, str]:
-        running = {pid: state for pid, state in processes(prefixes).items() if state != _STOPPED}
-        _send(running, signal.SIGSTOP)
-        return running
-
-    _repeat(stop_running)
-
-
-def resume(prefixes: Sequence[str]) -> None:
-    """Send SIGCONT to all stopped processes. Raises SignalTimeoutError."""
-
-    def resume_stopped() -> dict[int, str]:
-        stopped = {pid: state for pid, state in processes(prefixes).items() if state == _STOPPED}
-        _send(stopped, signal.SIGCONT)
-        return stopped
-
-    _repeat(resume_stopped)
-
-
-ACTIONS: dict[str, Callable[[Sequence[str]], None]] = {"STOP": stop, "CONT": resume}
+def send(number: signal.Signals, prefixes: Sequence[str]) -> dict[int, str]:
+    """Send SIGSTOP to the running processes or SIGCONT to the stopped ones, and return those with their states."""
+    stopping = number is signal.SIGSTOP
+    pending = {pid: state for pid, state in processes(prefixes).items() if (state == _STOPPED) != stopping}
+    for pid in pending:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+    return pending
 
 
 def _processes_in(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]:
@@ -76,25 +58,13 @@ def _is_pause(status: dict[str, str]) -> bool:
     return status["NSpid"].split()[-1] == "1" and status["Name"].strip() == "catatonit"
 
 
-def _send(targets: dict[int, str], number: signal.Signals) -> None:
-    for pid in targets:
-        with suppress(ProcessLookupError):
-            os.kill(pid, number)
-
-
-def _repeat(send: Callable[[], dict[int, str]]) -> None:
-    if remaining := poll(send, until=lambda pending: not pending, within=TIMEOUT, wait=_POLL_INTERVAL_S):
-        details = ", ".join(f"{pid} in state {state}" for pid, state in remaining.items())
-        raise SignalTimeoutError(f"signal had no effect after {TIMEOUT.total_seconds():g} s: {details}")
-
-
 def main() -> None:
-    """Run the action given on the command line; exit with 1 on timeout."""
+    """Repeat the signal until it has reached all processes, including new ones; exit with 1 on timeout."""
     action, *prefixes = sys.argv[1:]
-    try:
-        ACTIONS[action](prefixes)
-    except SignalTimeoutError as error:
-        sys.exit(str(error))
+    attempt = partial(send, signal.Signals[f"SIG{action}"], prefixes)
+    if remaining := poll(attempt, until=lambda pending: not pending, within=TIMEOUT, wait=_POLL_INTERVAL_S):
+        details = ", ".join(f"{pid} in state {state}" for pid, state in remaining.items())
+        sys.exit(f"signal had no effect after {TIMEOUT.total_seconds():g} s: {details}")
 
 
 if __name__ == "__main__":

@@ -52,34 +52,13 @@ class ContainerConfig:
 
     def to_json(self) -> str:
         """Serialize as a command-line argument."""
-        return json.dumps(
-            {
-                "folder": str(self.folder),
-                "requested": self.launched_at,
-                "lifeline": self.launcher_pipe,
-                "listeners": self.listeners,
-            }
-        )
+        return json.dumps([str(self.folder), self.launched_at, self.launcher_pipe, self.listeners])
 
     @classmethod
     def from_json(cls, text: str) -> ContainerConfig:
         """Parse the output of `to_json`."""
-        data = json.loads(text)
-        return cls(Path(data["folder"]), data["requested"], data["lifeline"], tuple(data["listeners"]))
-
-
-@dataclass(frozen=True)
-class Daemon:
-    """A supervised process, run as `python -m MODULE ARGUMENTS`.
-
-    Attributes:
-        listeners: whether it inherits the API servers' listening sockets.
-    """
-
-    name: str
-    module: str
-    arguments: tuple[str, ...] = ()
-    listeners: bool = False
+        folder, launched_at, launcher_pipe, listeners = json.loads(text)
+        return cls(Path(folder), launched_at, launcher_pipe, tuple(listeners))
 
 
 class Supervisor:
@@ -104,23 +83,23 @@ class Supervisor:
         """Record that the lab has reached a stage."""
         record(self._folder.stages, StageRecord(stage, round(time.monotonic() - self._config.launched_at, 3), error))
 
-    def start(self, daemon: Daemon) -> None:
-        """Start a daemon."""
-        with self._log(daemon.name).open("ab") as log:
+    def start(self, name: str, module: str, *arguments: str, listeners: bool = False) -> None:
+        """Start a daemon as `python -m MODULE ARGUMENTS`. With `listeners`, it takes over the API servers' sockets."""
+        with self._log(name).open("ab") as log:
             process = subprocess.Popen(
-                [sys.executable, "-m", daemon.module, *daemon.arguments],
+                [sys.executable, "-m", module, *arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                pass_fds=self._config.listeners if daemon.listeners else (),
+                pass_fds=self._config.listeners if listeners else (),
                 cwd="/",
                 start_new_session=True,
             )
-        if daemon.listeners:
+        if listeners:
             for descriptor in self._config.listeners:
                 os.close(descriptor)
         self._daemons.append(process)  # keep a reference, or Popen's cleanup would race with `_reap`
-        self._names[process.pid] = daemon.name
+        self._names[process.pid] = name
 
     def fork(self, name: str, task: Callable[[], None], on_success: Callable[[], None] = lambda: None) -> None:
         """Run a one-shot task in a forked child, which is cheaper than a new interpreter."""

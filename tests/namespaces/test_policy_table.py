@@ -4,8 +4,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
-from meshproof.lab.policy.table import policy_table
+from meshproof.lab.policy.table import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules, policy_table
 
 SETUP = """
 from contextlib import closing

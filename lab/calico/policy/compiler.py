@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.lab.calico.policy.objects import (
@@ -13,7 +14,7 @@ from meshproof.lab.calico.policy.objects import (
     PortSpec,
     RuleAction,
 )
-from meshproof.lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
+from meshproof.lab.policy.table import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
 
 _ACTIONS = {
     RuleAction.ALLOW: FilterAction.ACCEPT,
@@ -111,36 +112,29 @@ class PolicyCompiler:
             source_ports = allowed if source_ports is None else _intersect_ports(source_ports, allowed)
         not_ports = _numeric_ports(rule.target.not_ports)
         kind, code = rule.icmp
-
-        def match(
-            ports: tuple[tuple[int, int], ...] | None, peers: frozenset[IPv4Network] | None, protocol: str | None
-        ) -> PacketMatch:
-            return PacketMatch(
-                peers=peers,
-                not_peers=excluded,
-                protocol=protocol,
-                not_protocol=rule.not_protocol,
-                ports=ports,
-                not_ports=not_ports,
-                source_ports=source_ports,
-                icmp_type=kind,
-                icmp_code=code,
-            )
-
+        match = partial(
+            PacketMatch,
+            not_peers=excluded,
+            not_protocol=rule.not_protocol,
+            not_ports=not_ports,
+            source_ports=source_ports,
+            icmp_type=kind,
+            icmp_code=code,
+        )
         if rule.target.ports is None:
-            yield match(None, peers, rule.protocol)
+            yield match(peers, protocol=rule.protocol)
             return
         if numbers := _numeric_ports(rule.target.ports):
-            yield match(numbers, peers, rule.protocol)
+            yield match(peers, protocol=rule.protocol, ports=numbers)
         names = {port for port in rule.target.ports if isinstance(port, str)}
         if names and egress:
             for (protocol, number), nets in self._resolve_named_ports(names, remote).items():
                 if rule.protocol in (None, protocol):
-                    yield match(((number, number),), _intersect_nets(nets, peers), protocol)
+                    yield match(_intersect_nets(nets, peers), protocol=protocol, ports=((number, number),))
         elif names:
             for name, protocol, number in pod.selectable.ports:
                 if name in names and rule.protocol in (None, protocol):
-                    yield match(((number, number),), peers, protocol)
+                    yield match(peers, protocol=protocol, ports=((number, number),))
 
     def _peers(self, entity: FelixEntityRule) -> frozenset[IPv4Network] | None:
         return (

@@ -1,6 +1,9 @@
-"""Convert pods to Calico workload endpoints: IP, named ports, and labels including inherited ones."""
+"""Convert pods to Calico workload endpoints, and cache those that Typha syncs from remote clusters.
 
-from collections.abc import Iterable, Iterator, Mapping
+An endpoint has an IP, named ports, and labels including inherited ones.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import IPv4Network
 
 from meshproof.lab.calico.policy.compiler import Selectable
@@ -12,7 +15,8 @@ from meshproof.lab.calico.policy.objects import (
     NAMESPACE_PREFIX,
     ORCHESTRATOR_LABEL,
 )
-from meshproof.lab.kube.objects import KubeObject
+from meshproof.lab.kube.client import NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, ChangeKind
+from meshproof.lab.kube.objects import KubeObject, Resource
 
 Labels = Mapping[str, str]
 _FINISHED = ("Succeeded", "Failed")
@@ -79,3 +83,63 @@ def _named_ports(pod: KubeObject) -> Iterator[tuple[str, str, int]]:
         for port in container.get("ports") or ():
             if port.get("name"):
                 yield port["name"], port.get("protocol", "TCP").lower(), int(port["containerPort"])
+
+
+def _labels(obj: KubeObject) -> object:
+    return obj["metadata"].get("labels")
+
+
+_POLICY_FIELDS: Mapping[Resource, Callable[[KubeObject], object]] = {
+    PODS: policy_fields,
+    NAMESPACES: _labels,
+    SERVICE_ACCOUNTS: _labels,
+    NODES: lambda _node: None,
+}
+
+
+class RemoteEndpointCache:
+    """The objects of remote clusters, by RemoteClusterConfiguration name. Iteration yields their endpoints."""
+
+    def __init__(self) -> None:
+        self._objects: dict[str, dict[Resource, dict[tuple[str, str], KubeObject]]] = {}
+        self._listeners: list[Callable[[], None]] = []
+
+    def __iter__(self) -> Iterator[Selectable]:
+        for objects in self._objects.values():
+            pods, namespaces, accounts = (objects[kind].values() for kind in (PODS, NAMESPACES, SERVICE_ACCOUNTS))
+            for _, endpoint in pod_endpoints(pods, namespaces, accounts):
+                yield endpoint
+
+    def on_change(self, listener: Callable[[], None]) -> None:
+        """Register a callback for changes that can affect policy."""
+        self._listeners.append(listener)
+
+    def replace(self, name: str, lists: dict[Resource, tuple[KubeObject, ...]]) -> None:
+        """Replace a cluster's cached objects with new list results."""
+        self._objects[name] = {kind: {_key(obj): obj for obj in items} for kind, items in lists.items()}
+        self._notify()
+
+    def apply_event(self, name: str, resource: Resource, kind: ChangeKind, obj: KubeObject) -> None:
+        """Apply a watch event, unless the cluster was removed: a cancelled watch may still deliver one."""
+        if name not in self._objects:
+            return
+        cached = self._objects[name][resource]
+        previous = cached.pop(_key(obj), None)
+        if kind is not ChangeKind.DELETED:
+            cached[_key(obj)] = obj
+        fields = _POLICY_FIELDS[resource]
+        if previous is None or kind is ChangeKind.DELETED or fields(previous) != fields(obj):
+            self._notify()
+
+    def remove_cluster(self, name: str) -> None:
+        """Remove a cluster from the cache."""
+        if self._objects.pop(name, None) is not None:
+            self._notify()
+
+    def _notify(self) -> None:
+        for listener in self._listeners:
+            listener()
+
+
+def _key(obj: KubeObject) -> tuple[str, str]:
+    return obj["metadata"].get("namespace", ""), obj["metadata"]["name"]

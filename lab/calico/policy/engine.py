@@ -12,7 +12,13 @@ from ipaddress import IPv4Address
 from meshproof.lab.calico.cni import device_name
 from meshproof.lab.calico.control_plane import CALICO_NODE, NAMESPACE
 from meshproof.lab.calico.policy.compiler import PolicyCompiler, Selectable, WorkloadEndpoint, selectable_set
-from meshproof.lab.calico.policy.endpoints import inherited_labels, is_endpoint, pod_endpoints, policy_fields
+from meshproof.lab.calico.policy.endpoints import (
+    RemoteEndpointCache,
+    inherited_labels,
+    is_endpoint,
+    pod_endpoints,
+    policy_fields,
+)
 from meshproof.lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
 from meshproof.lab.calico.policy.objects import (
     GLOBAL_POLICIES,
@@ -29,7 +35,6 @@ from meshproof.lab.calico.policy.objects import (
     read_policy,
     read_tier,
 )
-from meshproof.lab.calico.policy.remote import RemoteEndpointCache
 from meshproof.lab.calico.resources import FELIX_CONFIGURATIONS, read_all
 from meshproof.lab.kube.client import (
     NAMESPACES,
@@ -42,8 +47,7 @@ from meshproof.lab.kube.client import (
     Reflector,
     synced,
 )
-from meshproof.lab.policy.rules import FilterAction, PodRules
-from meshproof.lab.policy.table import policy_table
+from meshproof.lab.policy.table import FilterAction, PodRules, policy_table
 from meshproof.lab.runtime import kernel
 from meshproof.lab.topology import LabRegion
 
@@ -67,7 +71,7 @@ class PolicyEngine:
     """Enforces policy on the nodes of one cluster. `client` authenticates as calico-node."""
 
     def __init__(self, region: LabRegion, client: ApiClient, remote: RemoteEndpointCache) -> None:
-        self._netns = {node.name: node.netns for node in region.nodes}
+        self._nodes = [node.name for node in region.nodes]
         self._remote = remote
         self._pods = Reflector(client, PODS)
         self._namespaces = Reflector(client, NAMESPACES)
@@ -150,7 +154,7 @@ class PolicyEngine:
             self._applied.setdefault(node, table)
             return
         try:
-            await asyncio.to_thread(kernel.load_rules, self._netns[node], TABLE, table)
+            await asyncio.to_thread(kernel.load_rules, node, TABLE, table)
         except kernel.KernelError as error:
             log.warning("%s: cannot load the policy table, retrying: %s", node, error)
             asyncio.get_running_loop().call_later(RETRY_S, self._changed.set)
@@ -173,11 +177,11 @@ class PolicyEngine:
             policies=self._all_policies(),
             selectables=[*(endpoint for _, endpoint in local), *self._remote, *self._network_sets()],
         )
-        pods: dict[str, list[PodRules]] = {node: [] for node in self._netns}
+        pods: dict[str, list[PodRules]] = {node: [] for node in self._nodes}
         for pod, endpoint in local:
             pods.setdefault(pod["spec"]["nodeName"], []).append(compiler.compile_pod(_workload_endpoint(pod, endpoint)))
         to_host = self._endpoint_to_host_action()
-        return {node: policy_table(TABLE, pods[node], to_host) for node in self._netns}
+        return {node: policy_table(TABLE, pods[node], to_host) for node in self._nodes}
 
     def _all_policies(self) -> Iterator[FelixPolicy]:
         for reflector in self._policies:

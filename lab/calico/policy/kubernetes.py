@@ -105,33 +105,19 @@ def _namespace_selector(selector: Mapping[str, Any]) -> Predicate:
 
 def _terms(selector: Mapping[str, Any], prefix: str) -> Iterator[Predicate]:
     for key, value in (selector.get("matchLabels") or {}).items():
-        yield _is_one_of(prefix + key, frozenset({value}))
+        yield _term(prefix + key, "In", [value])
     for expression in selector.get("matchExpressions") or ():
-        key, values = prefix + expression["key"], frozenset(expression.get("values") or ())
-        match expression["operator"]:
-            case "In":
-                yield _is_one_of(key, values)
-            case "NotIn":
-                yield _is_none_of(key, values)
-            case "Exists":
-                yield _has_label(key)
-            case "DoesNotExist":
-                yield _lacks_label(key)
-            case other:
-                raise ValueError(f"unknown label selector operator {other!r}")
+        yield _term(prefix + expression["key"], expression["operator"], expression.get("values") or [])
 
 
-def _is_one_of(key: str, values: frozenset[str]) -> Predicate:
-    return lambda labels: labels.get(key) in values
-
-
-def _is_none_of(key: str, values: frozenset[str]) -> Predicate:
-    return lambda labels: labels.get(key) not in values
-
-
-def _has_label(key: str) -> Predicate:
-    return lambda labels: key in labels
-
-
-def _lacks_label(key: str) -> Predicate:
-    return lambda labels: key not in labels
+def _term(key: str, operator: str, values: list[str]) -> Predicate:
+    match operator:
+        case "In":
+            return lambda labels: labels.get(key) in values
+        case "NotIn":
+            return lambda labels: labels.get(key) not in values
+        case "Exists":
+            return lambda labels: key in labels
+        case "DoesNotExist":
+            return lambda labels: key not in labels
+    raise ValueError(f"unknown label selector operator {operator!r}")

@@ -1,15 +1,24 @@
-"""Dispatch the `cilium-dbg` and `cilium-health` command lines that meshproof uses."""
+"""Implement the `cilium-dbg` and `cilium-health` command lines that meshproof uses."""
 
-from argparse import ArgumentParser
+import asyncio
+import base64
+from argparse import ArgumentParser, Namespace
 from collections.abc import Callable, Mapping
-from pathlib import Path
+from dataclasses import replace
+from datetime import UTC, datetime
+from ipaddress import IPv4Address
+from pathlib import Path, PurePosixPath
+from typing import Protocol
 
+from meshproof.lab.cilium import keys
 from meshproof.lab.cilium.api import CliReply, CliRequest, error_reply
+from meshproof.lab.cilium.connection import BadCertificateError, EtcdError, EtcdTarget
 from meshproof.lab.cilium.dbg import output
-from meshproof.lab.cilium.dbg.agent import AgentApi
-from meshproof.lab.cilium.dbg.kvstore import run_kvstore
-from meshproof.lab.cilium.dbg.troubleshoot import troubleshoot
-from meshproof.lab.cilium.state import AgentState
+from meshproof.lab.cilium.dbg.output import to_json
+from meshproof.lab.cilium.etcd import EtcdClient
+from meshproof.lab.cilium.remote import KvstoreAccess
+from meshproof.lab.cilium.settings import FOLDER, SettingsError, read_file, read_settings, read_tls, split_endpoint
+from meshproof.lab.cilium.state import AgentState, NodeHealth
 from meshproof.lab.runtime.kernel import KernelError
 
 _RENDERERS: Mapping[str, Callable[[AgentState], str]] = {
@@ -26,6 +35,31 @@ _PARSER.add_argument("positionals", nargs="*")
 _PARSER.add_argument("--recursive", action="store_true")
 for _option in ("--output -o", "--kvstore", "--kvstore-opt", "--key", "--value"):
     _PARSER.add_argument(*_option.split(), nargs="?", default="")
+
+
+class AgentApi(Protocol):
+    """A running Cilium agent."""
+
+    @property
+    def namespace(self) -> str | None:
+        """The network namespace to connect from, or None for the current one."""
+        ...
+
+    def resolve(self, host: str) -> tuple[IPv4Address, ...]:
+        """Resolve a host name as the agent's pod would. An unknown name has no addresses."""
+        ...
+
+    def access(self, name: str) -> KvstoreAccess:
+        """Read the current endpoint and credentials of a remote cluster. Raises EtcdError."""
+        ...
+
+    async def probe(self) -> tuple[NodeHealth, ...]:
+        """Probe all nodes, or none if health checking is disabled."""
+        ...
+
+    async def state(self, *, maps: bool = False) -> AgentState:
+        """Return a snapshot of the agent's state. With `maps`, include the ipcache."""
+        ...
 
 
 async def run_command(request: CliRequest, agent: AgentApi) -> CliReply:
@@ -50,3 +84,87 @@ async def run_command(request: CliRequest, agent: AgentApi) -> CliReply:
         return CliReply(_RENDERERS[name](await agent.state(maps=name.startswith("bpf"))))
     except KernelError as error:
         return error_reply(f"Error: cannot read the BPF maps: {error}")
+
+
+async def run_kvstore(command: Namespace, root: Path, agent: AgentApi) -> CliReply:
+    """Run a `kvstore` subcommand. Like the real one, it logs to stdout.
+
+    Args:
+        command: `kvstore ACTION KEY --kvstore etcd --kvstore-opt etcd.config=FILE`; `set` also accepts `--key`.
+        root: the calling pod's root directory.
+        agent: provides the network namespace and name resolution.
+    """
+    match command.positionals[1:]:
+        case ["set" as action] if key := command.key:
+            pass
+        case [("get" | "set" | "delete") as action, key]:
+            pass
+        case [("get" | "set" | "delete"), *_]:
+            return error_reply("Error: Please specify a key")
+        case _:
+            return error_reply("Error: unknown command; expected get, set or delete")
+    name, _, config = command.kvstore_opt.partition("=")
+    if command.kvstore != "etcd" or name != "etcd.config":
+        return error_reply("Error: Unable to setup kvstore: specify --kvstore etcd --kvstore-opt etcd.config=FILE")
+    log = f'time={datetime.now(UTC):%FT%T.%fZ} level=info msg="Creating etcd client" subsys=cilium-dbg\n'
+    reply = await _execute_kvstore(action, key, command, root, PurePosixPath(config), agent)
+    return replace(reply, out=log + reply.out)
+
+
+async def _execute_kvstore(
+    action: str, key: str, command: Namespace, root: Path, config: PurePosixPath, agent: AgentApi
+) -> CliReply:
+    try:
+        settings = read_settings(read_file(root, config).decode(errors="replace"))
+        _, host, port = split_endpoint(settings.endpoints[0])
+        target = EtcdTarget(agent.namespace, host, agent.resolve(host), port)
+        client = await EtcdClient.connect(target, read_tls(root, settings))
+    except (SettingsError, EtcdError) as error:
+        return error_reply(f"Error: Unable to setup kvstore: {error}")
+    async with client:
+        try:
+            if action == "get":
+                return await _get(client, key, command)
+            await (client.put(key, command.value.encode()) if action == "set" else client.delete(key))
+            return CliReply()
+        except EtcdError as error:
+            return error_reply(f"Error: Unable to {action.replace('get', 'retrieve')} key {key}: {error}")
+
+
+async def _get(client: EtcdClient, key: str, command: Namespace) -> CliReply:
+    if command.recursive:
+        rows = (await client.get_prefix(key)).items
+        return CliReply(to_json({row.key: {"Data": base64.b64encode(row.value).decode()} for row in rows}))
+    row = await client.get(key)
+    if row is None:
+        return error_reply(f"Error: key {key} is not found")
+    return CliReply(f"{row.key} => {row.value.decode(errors='replace')}\n")
+
+
+async def troubleshoot(agent: AgentApi) -> CliReply:
+    """Open a new connection to each remote kvstore, and report. The exit code is 0 even if connections fail."""
+    names = [remote.name for remote in (await agent.state()).remotes]
+    sections = await asyncio.gather(*(_troubleshoot_cluster(agent, name) for name in names))
+    return CliReply(f"Found {len(names)} cluster configurations\n" + "".join(sections))
+
+
+async def _troubleshoot_cluster(agent: AgentApi, name: str) -> str:
+    head = f'\nCluster "{name}":\n📄 Configuration path: {FOLDER / name}\n'
+    try:
+        access = agent.access(name)
+    except EtcdError as error:
+        return f"{head}❌ Cannot parse etcd configuration: {error}\n"
+    head += f"\n🔌 Endpoints:\n   - https://{access.target}\n"
+    try:
+        async with await EtcdClient.connect(access.target, access.tls) as client:
+            await client.get(keys.HEARTBEAT)
+    except BadCertificateError as error:
+        rejected = access.tls.certificate and "alert" in str(error).lower()
+        reason = "client certificate is not signed by any acceptable CA" if rejected else error
+        step, result = f"TLS connection to {access.target}: {reason}", "establish connection"
+    except EtcdError as error:
+        step, result = f"TCP connection to {access.target}: {error}", "retrieve key from etcd"
+    else:
+        return f"{head}\n⚙️ Etcd client:\n   ✅ Etcd connection successfully established\n"
+    client_section = f"⚙️ Etcd client:\n   ❌ Failed to {result}: context deadline exceeded\n"
+    return f"{head}     ❌ Cannot establish {step}\n\n{client_section}"

@@ -13,17 +13,21 @@ from ipaddress import IPv4Address
 
 from meshproof.lab.cilium.cni import device_name
 from meshproof.lab.cilium.etcd import Backoff
-from meshproof.lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementMode, EnforcementSettings, translate
-from meshproof.lab.cilium.policy.ipcache import build_policy_ipcache, named_ports
-from meshproof.lab.cilium.policy.kubernetes import read_network_policy
+from meshproof.lab.cilium.policy.compiler import (
+    EnforcedEndpoint,
+    EnforcementMode,
+    EnforcementSettings,
+    build_policy_ipcache,
+    named_ports,
+    translate,
+)
 from meshproof.lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, PolicySpec
-from meshproof.lab.cilium.policy.parser import read_policy
+from meshproof.lab.cilium.policy.parser import read_network_policy, read_policy
 from meshproof.lab.cilium.remote import RemoteClusterSync
 from meshproof.lab.cilium.state import EndpointEntry, Labels, NodeEntry
 from meshproof.lab.cilium.watch import CiliumWatch
 from meshproof.lab.kube.client import KubeObject
-from meshproof.lab.policy.rules import PodRules
-from meshproof.lab.policy.table import policy_table
+from meshproof.lab.policy.table import PodRules, policy_table
 from meshproof.lab.runtime import kernel
 
 log = logging.getLogger(__name__)
@@ -52,8 +56,7 @@ class PolicyEnforcer:
     """Enforces policy on one node for one agent instance.
 
     Args:
-        node: the node name, for logging.
-        netns: the node's network namespace.
+        node: the name of the node and of its network namespace.
         watch: the cluster's resources.
         semantics: the agent's version-dependent behavior.
         settings: the data of cilium-config.
@@ -64,7 +67,6 @@ class PolicyEnforcer:
     def __init__(
         self,
         node: str,
-        netns: str,
         watch: CiliumWatch,
         semantics: PolicySemantics,
         settings: dict[str, str],
@@ -72,14 +74,13 @@ class PolicyEnforcer:
         changed: asyncio.Event,
     ) -> None:
         self._node = node
-        self._netns = netns
         self._watch = watch
         self._semantics = semantics
         self._config = settings
         self._view = view
         self._logged: set[str] = set()
         self._loaded: tuple[PodRules, ...] | None = None
-        self._load_error = ""
+        self.failure = ""  # the error of the last attempt to load the rules
         self._changed = changed
         self._admitted: dict[str, EnforcedEndpoint] = {}  # pods without a CiliumEndpoint yet, by device
         self._waiting: list[asyncio.Future[None]] = []
@@ -88,11 +89,6 @@ class PolicyEnforcer:
     def enforced(self) -> dict[IPv4Address, tuple[bool, bool]]:
         """The (ingress, egress) enforcement flags by pod IP, for pods that have rules."""
         return {pod.address: (pod.ingress is not None, pod.egress is not None) for pod in self._loaded or ()}
-
-    @property
-    def failure(self) -> str:
-        """The error of the last attempt to load the rules, or "" if it succeeded."""
-        return self._load_error
 
     async def admit(self, pod: KubeObject, labels: Labels, address: IPv4Address) -> None:
         """Wait until a new pod's rules are loaded, so that it is not connected unprotected.
@@ -118,7 +114,7 @@ class PolicyEnforcer:
         settings = EnforcementSettings.from_settings(self._semantics.cluster, self._config)
         if settings.mode is EnforcementMode.NEVER:
             log.info("%s: policies are not enforced", self._node)
-        if await asyncio.to_thread(kernel.has_table, self._netns, TABLE):
+        if await asyncio.to_thread(kernel.has_table, self._node, TABLE):
             try:
                 await asyncio.wait_for(remotes_synced.wait(), SYNC_TIMEOUT_S)
             except TimeoutError:
@@ -130,14 +126,14 @@ class PolicyEnforcer:
             desired = self._translate(settings)
             if desired != self._loaded:
                 try:
-                    await asyncio.to_thread(kernel.load_rules, self._netns, TABLE, policy_table(TABLE, desired))
+                    await asyncio.to_thread(kernel.load_rules, self._node, TABLE, policy_table(TABLE, desired))
                 except kernel.KernelError as error:
                     self._waiting += waiting
-                    self._load_error = str(error)
+                    self.failure = str(error)
                     log.warning("%s: %s", self._node, error)
                     await backoff.wait()
                     continue
-                self._loaded, self._load_error = desired, ""
+                self._loaded, self.failure = desired, ""
                 backoff.reset()
             for future in waiting:
                 if not future.done():
@@ -148,14 +144,12 @@ class PolicyEnforcer:
     def _read_policies(self) -> tuple[PolicySpec, ...]:
         """Parse the cluster's policies. Invalid ones are logged once and skipped."""
         specs: list[PolicySpec] = []
-        for kind, objects in (
-            ("cnp", self._watch.policies),
-            ("ccnp", self._watch.cluster_policies),
-            ("knp", self._watch.network_policies),
-        ):
-            for obj in objects:
+        watch, semantics = self._watch, self._semantics
+        for policies in (watch.policies, watch.cluster_policies, watch.network_policies):
+            for obj in policies:
                 try:
-                    parsed = _parse_policy(kind, obj, self._semantics)
+                    kubernetes = policies is watch.network_policies
+                    parsed = (read_network_policy(obj, semantics),) if kubernetes else read_policy(obj, semantics)
                 except InvalidPolicyError as error:
                     self._warn_once(str(error))
                     continue
@@ -185,7 +179,3 @@ class PolicyEnforcer:
         if text not in self._logged:
             self._logged.add(text)
             log.warning("%s: %s", self._node, text)
-
-
-def _parse_policy(kind: str, obj: KubeObject, semantics: PolicySemantics) -> tuple[PolicySpec, ...]:
-    return (read_network_policy(obj, semantics),) if kind == "knp" else read_policy(obj, semantics)

@@ -1,12 +1,18 @@
-"""Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects, following Cilium's policy reference."""
+"""Parse Cilium's own policies, following its policy reference, and Kubernetes NetworkPolicies with its semantics."""
 
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 from typing import Any
 
 from meshproof.lab.cilium.policy.model import (
+    CLUSTER_KEY,
+    K8S,
+    NAMESPACE_KEY,
+    NAMESPACE_LABELS,
     AgentRule,
     CidrPeer,
+    EndpointSelector,
+    EndpointSelectorError,
     EntityPeer,
     InvalidPolicyError,
     PolicySemantics,
@@ -14,13 +20,6 @@ from meshproof.lab.cilium.policy.model import (
     PortProtocol,
     RuleDirection,
     RulePeer,
-)
-from meshproof.lab.cilium.policy.selectors import (
-    CLUSTER_KEY,
-    NAMESPACE_KEY,
-    NAMESPACE_LABELS,
-    EndpointSelector,
-    EndpointSelectorError,
     exists,
     has_value,
     read_selector,
@@ -71,6 +70,8 @@ _UNSUPPORTED_IN_RULES = frozenset({"fromRequires", "toRequires", "authentication
 _UNSUPPORTED_IN_PORTS = frozenset({"rules", "serverNames", "listener", "terminatingTLS", "originatingTLS"})
 _ICMP_TYPES = {"EchoReply": 0, "DestinationUnreachable": 3, "Redirect": 5, "EchoRequest": 8, "EchoReq": 8, "Echo": 8}
 _END_PORT_SINCE = _DEFAULT_DENY_SINCE = (1, 16)
+
+_KUBERNETES_PEER_FIELDS = {RuleDirection.INGRESS: "from", RuleDirection.EGRESS: "to"}
 
 
 def read_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> tuple[PolicySpec, ...]:
@@ -236,3 +237,60 @@ def _port(port: Mapping[str, Any], semantics: PolicySemantics, name: str) -> Ite
         if not 0 <= first <= 65535 or (last and not first <= last <= 65535):
             raise InvalidPolicyError(f"{name}: invalid port range {first}-{last or first}")
         yield PortProtocol(proto, first, last or first)
+
+
+def read_network_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> PolicySpec:
+    """Parse a NetworkPolicy. Raises InvalidPolicyError."""
+    meta, spec = obj["metadata"], obj.get("spec") or {}
+    name, namespace = f"knp/{meta['namespace']}/{meta['name']}", str(meta["namespace"])
+    types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
+    try:
+        subject = _pod_selector(spec.get("podSelector") or {}).with_requirements(has_value(NAMESPACE_KEY, namespace))
+        directions = [direction for direction in RuleDirection if direction.value.title() in types]
+        rules = [
+            AgentRule(
+                direction,
+                deny=False,
+                peers=_kubernetes_peers(entry.get(_KUBERNETES_PEER_FIELDS[direction]), namespace, semantics),
+                ports=tuple(map(_kubernetes_port, entry["ports"])) if entry.get("ports") else None,
+                icmp_types=None,
+                name=f"{name}/{direction.value}/{index}",
+            )
+            for direction in directions
+            for index, entry in enumerate(spec.get(direction.value) or ())
+        ]
+    except (EndpointSelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
+        raise InvalidPolicyError(f"{name} is invalid: {error}") from error
+    return PolicySpec(name, subject, tuple(rules), frozenset(directions))
+
+
+def _kubernetes_peers(entries: Any, namespace: str, semantics: PolicySemantics) -> tuple[RulePeer, ...] | None:
+    """Parse a peer list. A missing or empty list matches all peers, and yields None."""
+    return tuple(_kubernetes_peer(entry, namespace, semantics) for entry in entries) if entries else None
+
+
+def _kubernetes_peer(entry: Mapping[str, Any], namespace: str, semantics: PolicySemantics) -> RulePeer:
+    if block := entry.get("ipBlock"):
+        return CidrPeer(IPv4Network(block["cidr"]), tuple(map(IPv4Network, block.get("except") or ())))
+    if entry.get("podSelector") is None and entry.get("namespaceSelector") is None:
+        raise InvalidPolicyError(f"peer {entry!r} has no ipBlock, podSelector or namespaceSelector")
+    pods = _pod_selector(entry.get("podSelector") or {})
+    if entry.get("namespaceSelector") is None:
+        pods = pods.with_requirements(has_value(NAMESPACE_KEY, namespace))
+    else:
+        namespaces = read_selector(entry["namespaceSelector"], lambda key: (K8S, NAMESPACE_LABELS + key))
+        pods = pods.with_requirements(*(namespaces.requirements or (exists(NAMESPACE_KEY),)))
+    return with_default_cluster(pods, semantics)
+
+
+def _pod_selector(selector: Mapping[str, Any]) -> EndpointSelector:
+    return read_selector(selector, lambda key: (K8S, key))
+
+
+def _kubernetes_port(entry: Mapping[str, Any]) -> PortProtocol:
+    protocol, port = str(entry.get("protocol") or "TCP").lower(), entry.get("port")
+    if port is None:
+        return PortProtocol(protocol)
+    if isinstance(port, str) and not port.isdigit():
+        return PortProtocol(protocol, name=port)
+    return PortProtocol(protocol, int(port), int(entry.get("endPort") or port))

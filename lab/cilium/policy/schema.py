@@ -2,27 +2,14 @@
 
 from typing import Any
 
+from meshproof.lab.cilium.policy.parser import ENTITIES
+
 _Schema = dict[str, Any]
 
 _STRING: _Schema = {"type": "string"}
 _BOOLEAN: _Schema = {"type": "boolean"}
 _CIDR = r"^[0-9a-fA-F.:]+(/[0-9]{1,3})?$"
 _PORT = r"^([0-9]{1,5}|[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?)$"
-_ENTITIES = (
-    "all",
-    "world",
-    "world-ipv4",
-    "world-ipv6",
-    "cluster",
-    "host",
-    "init",
-    "ingress",
-    "unmanaged",
-    "remote-node",
-    "health",
-    "none",
-    "kube-apiserver",
-)
 _MAX_PORTS, _MAX_ICMP_FIELDS = 40, 40
 _MAX_PORT_NUMBER = 65535
 
@@ -87,7 +74,7 @@ def _rule(prefix: str, *, deny: bool) -> _Schema:
     peers: dict[str, _Schema] = {
         "Endpoints": _list(_selector()),
         "Requires": _list(_selector()),
-        "Entities": _list({"type": "string", "enum": list(_ENTITIES)}),
+        "Entities": _list({"type": "string", "enum": sorted(ENTITIES)}),
         "CIDR": _list({"type": "string", "pattern": _CIDR}),
         "CIDRSet": _list(_cidr_rule()),
         "Nodes": _list(_selector()),

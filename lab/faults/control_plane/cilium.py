@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from meshproof.lab.cilium.keys import NODES, config_key
-from meshproof.lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
+from meshproof.lab.cilium.settings import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
 from meshproof.lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST, ids
 from meshproof.lab.faults.model import Confirm, Control, Create, Fault, NftFilter, Patch
 from meshproof.lab.faults.steps.cilium import DEPLOYMENTS, SYSTEM

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshproof.lab.cilium.datapath import HOST_DEVICE, ROUTE_MTU, TUNNEL_DEVICE
 from meshproof.lab.cilium.keys import NODES
-from meshproof.lab.cilium.names import CLUSTERMESH_SECRET
+from meshproof.lab.cilium.settings import CLUSTERMESH_SECRET
 from meshproof.lab.faults.expectations import KVSTORE_UNREACHABLE, MESH_PATHS, POD_SNAT, REMOTE_STATE_LOST, ids
 from meshproof.lab.faults.model import Create, Delete, Fault, Patch, RunCommand
 from meshproof.lab.faults.steps.cilium import CILIUM_NODES, DEPLOYMENTS, IDENTITIES, SYSTEM

@@ -19,7 +19,7 @@ def issued(lab, tmp_path_factory):
     """The credential objects of each cluster, by region."""
     folder = tmp_path_factory.mktemp("pki")
     pki = {region.name: create_cluster_pki(folder, region.name) for region in lab.regions}
-    return credentials.create(folder, lab, pki)
+    return credentials.create(lab, pki)
 
 
 class StaticReflector:

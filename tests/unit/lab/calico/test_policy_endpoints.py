@@ -4,8 +4,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from meshproof.lab.calico.policy.endpoints import pod_endpoints
-from meshproof.lab.calico.policy.remote import RemoteEndpointCache
+from meshproof.lab.calico.policy.endpoints import RemoteEndpointCache, pod_endpoints
 from meshproof.lab.kube.client import NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, ChangeKind
 
 NAMESPACE = {"metadata": {"name": "web", "labels": {"team": "front"}}}

@@ -16,7 +16,7 @@ from meshproof.lab.calico.policy.objects import (
     read_policy,
     read_tier,
 )
-from meshproof.lab.policy.rules import FilterAction, FilterChain, PacketMatch
+from meshproof.lab.policy.table import FilterAction, FilterChain, PacketMatch
 from tests.unit.analysis.policy.vectors import flow_vectors
 
 HOSTS = (EndpointKind.NODE, EndpointKind.HOST_POD)

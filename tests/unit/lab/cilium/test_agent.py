@@ -16,8 +16,7 @@ from meshproof.lab.cilium import api, cluster_view, keys
 from meshproof.lab.cilium.clustermesh_apiserver import exported_state
 from meshproof.lab.cilium.dbg import program
 from meshproof.lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints
-from meshproof.lab.cilium.mounts import SettingsMounts
-from meshproof.lab.cilium.names import CLUSTERMESH_SECRET, REMOTE_SECRET
+from meshproof.lab.cilium.settings import CLUSTERMESH_SECRET, REMOTE_SECRET, SettingsMounts
 from meshproof.lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, NAMESPACE
 from meshproof.lab.kube.client import AlreadyExists
 from tests.unit.lab.cilium.sample_state import EAST

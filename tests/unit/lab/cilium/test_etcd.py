@@ -25,12 +25,10 @@ from meshproof.lab.cilium.connection import (
     PermissionDeniedError,
     TlsCredentials,
 )
-from meshproof.lab.cilium.dbg.command import _PARSER
-from meshproof.lab.cilium.dbg.kvstore import run_kvstore
+from meshproof.lab.cilium.dbg.command import _PARSER, run_kvstore
 from meshproof.lab.cilium.etcd import EtcdClient, KeyValue
-from meshproof.lab.cilium.names import ADMIN_SECRET, kvstore_host
 from meshproof.lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
-from meshproof.lab.cilium.settings import EtcdSettings
+from meshproof.lab.cilium.settings import ADMIN_SECRET, EtcdSettings, kvstore_host
 from meshproof.lab.cilium.state import NodeSource
 from meshproof.lab.runtime.host import search_path
 from tests.shared_lab import skip_without_lab

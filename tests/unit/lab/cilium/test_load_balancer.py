@@ -2,8 +2,7 @@
 
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof.lab.cilium.load_balancer import proxy_table, service_ports
-from meshproof.lab.cluster.global_services import RemoteEndpoint
+from meshproof.lab.cilium.load_balancer import RemoteEndpoint, proxy_table, service_ports
 
 PODS = IPv4Network("192.168.0.0/18")
 

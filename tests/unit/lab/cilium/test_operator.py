@@ -4,8 +4,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.lab.cilium.cni import NodeAddressing, device_name, node_addressing
-from meshproof.lab.cilium.operator import allocation_error
+from meshproof.lab.cilium.cni import device_name
+from meshproof.lab.cilium.keys import parse_cilium_node
+from meshproof.lab.cilium.mesh import allocation_error
 from meshproof.lab.cilium.seed import cilium_node
 
 
@@ -24,9 +25,11 @@ def test_reports_allocation_errors(cidr, expected):
 
 def test_reads_pod_cidr_and_router_ip():
     address = IPv4Address("10.1.1.4")
-    assert node_addressing(cilium_node("n", address)) is None
-    allocated = cilium_node("n", address, IPv4Network("10.10.0.0/24"), IPv4Address("10.10.0.1"))
-    assert node_addressing(allocated) == NodeAddressing(IPv4Network("10.10.0.0/24"), IPv4Address("10.10.0.1"))
+    pending = parse_cilium_node(cilium_node("n", address), "", 0)
+    assert (pending.pod_cidr, pending.router) == (None, None)
+    pod_cidr, router = IPv4Network("10.10.0.0/24"), IPv4Address("10.10.0.1")
+    allocated = parse_cilium_node(cilium_node("n", address, pod_cidr, router), "", 0)
+    assert (allocated.pod_cidr, allocated.router) == (pod_cidr, router)
 
 
 def test_device_names_are_unique_and_fit_ifnamsiz():

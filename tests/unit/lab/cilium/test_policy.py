@@ -6,11 +6,16 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementMode, EnforcementSettings, translate
-from meshproof.lab.cilium.policy.ipcache import PolicyIpcache
+from meshproof.lab.cilium.policy.compiler import (
+    EnforcedEndpoint,
+    EnforcementMode,
+    EnforcementSettings,
+    PolicyIpcache,
+    translate,
+)
 from meshproof.lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, RuleDirection
 from meshproof.lab.cilium.policy.parser import read_policy
-from meshproof.lab.policy.rules import FilterAction, PacketMatch
+from meshproof.lab.policy.table import FilterAction, PacketMatch
 
 EAST, WEST = "crdb-cilium-eastus", "crdb-cilium-westus"
 OLD, NEW = PolicySemantics(EAST, (1, 16), False), PolicySemantics(EAST, (1, 19), True)

@@ -11,12 +11,10 @@ from typing import Any
 import pytest
 import yaml
 
-from meshproof.lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementSettings, translate
-from meshproof.lab.cilium.policy.ipcache import PolicyIpcache
-from meshproof.lab.cilium.policy.kubernetes import read_network_policy
+from meshproof.lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementSettings, PolicyIpcache, translate
 from meshproof.lab.cilium.policy.model import PolicySemantics, RuleDirection
-from meshproof.lab.cilium.policy.parser import read_policy
-from meshproof.lab.policy.rules import FilterAction, FilterChain, PacketMatch
+from meshproof.lab.cilium.policy.parser import read_network_policy, read_policy
+from meshproof.lab.policy.table import FilterAction, FilterChain, PacketMatch
 
 VECTORS = Path(__file__).parents[2] / "analysis" / "policy" / "vectors.yaml"
 SUPPORTED_KINDS = {"cilium", "ccnp", "knp"}

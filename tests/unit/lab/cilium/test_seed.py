@@ -6,7 +6,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from meshproof.lab.cilium import credentials
+from meshproof.lab.cilium import pki
 from meshproof.lab.cluster.dns import corefile
 from meshproof.lab.kubeadm import workloads
 from meshproof.lab.topology import azure_cilium
@@ -16,7 +16,7 @@ LAB = azure_cilium("unit", nodes=3)
 
 @pytest.fixture(scope="module")
 def issued(tmp_path_factory):
-    return credentials.create(tmp_path_factory.mktemp("pki"), LAB, {})
+    return pki.create_secrets(tmp_path_factory.mktemp("pki"), LAB)
 
 
 @pytest.fixture(scope="module")

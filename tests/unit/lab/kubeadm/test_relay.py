@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from meshproof.lab.kubeadm import relay
+from meshproof.lab.kubeadm import agents
 
 LOOPBACK = "127.0.0.1"
 PLENTY = bytes(range(256)) * 4096
@@ -14,7 +14,7 @@ PLENTY = bytes(range(256)) * 4096
 async def talk(behind: int, *, say: bytes) -> bytes:
     """What comes back through a relay to that port, until its end."""
     listener = socket.create_server((LOOPBACK, 0))
-    async with await relay.listen(listener, LOOPBACK, behind):
+    async with await agents.listen(listener, LOOPBACK, behind):
         reader, writer = await asyncio.open_connection(*listener.getsockname())
         writer.write(say)
         writer.write_eof()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.database import patroni
+from meshproof.lab.database import standin
 from meshproof.model.facts import COCKROACHDB, DatabasePort, LoginKind
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.observers.database_pods import MemberPod, list_members
@@ -170,7 +170,7 @@ def test_password_requires_server_verification():
 def test_inter_node_protocol_follows_engine():
     stand_in = build_target(entry(LoginKind.FOREIGN_NODE), PLAN, CREDENTIALS)
     assert stand_in["startup"] == {"user": REPLICATOR, "replication": "true"}
-    assert patroni._REPLICATION == REPLICATOR
+    assert standin._REPLICATION == REPLICATOR
     real = build_target(entry(LoginKind.FOREIGN_NODE), DatabasePlan(engine=COCKROACHDB), CREDENTIALS)
     assert (real["upgrade"], real["protocols"]) == (False, ["h2"])
 

@@ -1,4 +1,4 @@
-"""Serve the HTTP readiness probes of Felix and Typha in a node's network namespace."""
+"""Serve the HTTP health endpoints of Felix, Typha and Cilium's agent in a node's network namespace."""
 
 import asyncio
 import contextlib
@@ -10,6 +10,7 @@ from meshproof.lab.runtime import netns
 log = logging.getLogger(__name__)
 
 BIND_RETRY_S = 0.1
+REQUEST_TIMEOUT_S = 3.0
 
 
 async def serve_health(namespace: str, address: str, port: int, is_ready: Callable[[], bool]) -> None:
@@ -20,7 +21,8 @@ async def serve_health(namespace: str, address: str, port: int, is_ready: Callab
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            await reader.readuntil(b"\r\n\r\n")
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):  # an idle client must not keep the server from closing
+                await reader.readuntil(b"\r\n\r\n")
             status = "200 OK" if is_ready() else "503 Service Unavailable"
             writer.write(f"HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
         writer.close()
