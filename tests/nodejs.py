@@ -4,7 +4,7 @@ import os
 import shutil
 from contextlib import suppress
 
-from meshproof.reporting.allure.program import require_node
+from meshproof.reporting.allure.page import require_node
 from meshproof.reporting.errors import ReportError
 from tests.conda import path_with
 

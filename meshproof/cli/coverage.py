@@ -17,8 +17,7 @@ from meshproof.model.verdict import Outcome, Verdict
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
 from meshproof.probes.observers.observer import needs_of
 from meshproof.provision.provider import allow_disruption
-from meshproof.reporting.aggregation import RunResults, aggregate_results
-from meshproof.reporting.results import CheckResult
+from meshproof.reporting.aggregation import CheckResult, RunResults, aggregate_results
 from meshproof.scenarios.survival.experiments import missing_outage_verdict
 from meshproof.storage.selection import SelectedCheck
 

@@ -1,4 +1,4 @@
-"""Aggregate the results of the checks into one verdict per requirement, and link violations to their causes."""
+"""The results of checks, aggregated into one verdict per requirement, with violations linked to their causes."""
 
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -6,12 +6,61 @@ from dataclasses import dataclass, replace
 from meshproof.analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.subjects import Place
-from meshproof.model.verdict import GapReason, Outcome, worst_outcome
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Waiver
+from meshproof.model.subjects import Location, Place
+from meshproof.model.verdict import Finding, GapReason, Outcome, worst_outcome
 from meshproof.reporting.model import count_verdicts
-from meshproof.reporting.results import CheckResult
 from meshproof.storage.evidence import EvidenceRecord
 from meshproof.storage.selection import SelectedCheck
+
+MAX_FINDINGS = 20
+
+
+@dataclass(frozen=True)
+class CheckResult:
+    """The result of one phase of a check.
+
+    Attributes:
+        phase: "setup", "call" or "teardown".
+        reason: the observed state or the error.
+        expected: the required state; "" if the check produced no verdict.
+        subjects: the distinct subjects of the findings.
+        locations: the distinct locations of those subjects.
+        gap_reason: that of the first finding, or of the error that ended the check.
+        layer: the layer assigned by the check; None means that of the requirement.
+        opt_in: not tested only because an optional feature is off.
+        needs_all_outages: that feature is `--outages all`.
+        waivers: the waivers that matched a violation.
+        findings: the first `MAX_FINDINGS` violations and gaps.
+        repeat: the command that verifies the requirement again.
+        traceback: set if the phase ended with an unexpected exception.
+        started: False if the run ended before this check.
+    """
+
+    nodeid: str
+    requirement: str
+    phase: str
+    verdict: Outcome
+    reason: str
+    seconds: float
+    expected: str = ""
+    cause: str = ""
+    warnings: tuple[str, ...] = ()
+    evidence: tuple[EvidenceRecord, ...] = ()
+    remedy: str = ""
+    subjects: tuple[str, ...] = ()
+    locations: tuple[Location, ...] = ()
+    gap_reason: GapReason | None = None
+    layer: Layer | None = None
+    opt_in: bool = False
+    needs_all_outages: bool = False
+    waivers: tuple[Waiver, ...] = ()
+    examined: int = 0
+    findings: tuple[Finding, ...] = ()
+    repeat: str = ""
+    traceback: str = ""
+    started: bool = True
 
 
 @dataclass(frozen=True)

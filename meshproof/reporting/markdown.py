@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from meshproof.model.formatting import escape_controls
-from meshproof.reporting.header import header_fields
 from meshproof.reporting.loader import FinishedRun
+from meshproof.reporting.status import header_fields
 from meshproof.storage.evidence import EvidenceRecord
 
 EVIDENCE_FOLDER = "evidence"

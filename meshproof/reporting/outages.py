@@ -7,11 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from meshproof.analysis.formation.placement import survival_table
-from meshproof.analysis.survival.availability import measure_data
-from meshproof.analysis.survival.downtime import downtime_rows
+from meshproof.analysis.survival.availability import downtime_rows, measure_data
+from meshproof.analysis.survival.impact import unavailable_ranges
 from meshproof.analysis.survival.network import find_interruptions, network_samples
 from meshproof.analysis.survival.outages import surviving_regions
-from meshproof.analysis.survival.user_data import unavailable_ranges
 from meshproof.model.facts import Database, Milestone, Outage
 from meshproof.model.plan import Plan
 from meshproof.reporting.loader import read_optional
@@ -49,7 +48,7 @@ def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
 def _timeline(plan: Plan, outage: Outage) -> str:
     if not find_spec("matplotlib"):
         return NO_TIMELINE
-    from meshproof.reporting.figures.outage_timeline import draw_timeline
+    from meshproof.reporting.timeline import draw_timeline
 
     return draw_timeline(plan, outage)
 

@@ -16,7 +16,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from meshproof.model.facts import CrossRegionRead
-from meshproof.model.facts.repetition import Repetition
+from meshproof.model.facts.gap import Repetition
 from meshproof.probes.database.interface import DatabaseError
 
 if TYPE_CHECKING:  # psycopg is slow to load, and every process imports the observers

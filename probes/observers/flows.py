@@ -10,7 +10,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from itertools import permutations
 
-from meshproof.analysis.policy.conformance.intent import intent_of
+from meshproof.analysis.policy.conformance.observed import intent_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import cluster_ipv4

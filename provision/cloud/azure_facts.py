@@ -12,7 +12,7 @@ from typing import Any
 
 from meshproof.analysis.underlay.security_groups.evaluation import AZURE_PLATFORM_CIDR, NON_PUBLIC_CIDRS
 from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE, ICMP, TCP, UDP, WITH_PORTS
-from meshproof.analysis.underlay.subnets import AZURE_DEFAULT_BLACKHOLES
+from meshproof.analysis.underlay.vpc import AZURE_DEFAULT_BLACKHOLES
 from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import (
     CloudNetworks,

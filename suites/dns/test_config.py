@@ -37,7 +37,7 @@ from meshproof.analysis.dns.zones import (
     zone_ref,
 )
 from meshproof.analysis.parsers.corefile import Corefile
-from meshproof.analysis.reachability.service_samples import check_samples
+from meshproof.analysis.reachability.localization import check_samples
 from meshproof.model.facts import (
     Dns,
     DnsFrontend,

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.reachability.service_samples import check_samples, describe_samples
+from meshproof.analysis.reachability.localization import check_samples, describe_samples
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.model.facts import (
     DatabasePodDns,

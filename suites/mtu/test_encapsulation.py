@@ -8,8 +8,12 @@ from itertools import permutations
 
 from meshproof import NodeRef, ObjectRef, PathRef, requirement
 from meshproof.analysis.routing.expected import planned_nodes
-from meshproof.analysis.underlay.nodes import confirmed_public_addresses
-from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
+from meshproof.analysis.underlay.nodes import (
+    ENCAPSULATION_NAMES,
+    ENCRYPTED,
+    NO_ENCAPSULATION,
+    confirmed_public_addresses,
+)
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Addressing,

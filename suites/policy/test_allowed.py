@@ -9,8 +9,15 @@ from meshproof.analysis.policy.conformance.flows import (
     observed_flows,
     unused_test_pods,
 )
-from meshproof.analysis.policy.conformance.intent import DNS_PORT, DNS_PROTOCOLS, intent_of, is_local_dns_query
-from meshproof.analysis.policy.conformance.observed import ObservedFlow, format_protocol_port, role_of
+from meshproof.analysis.policy.conformance.observed import (
+    DNS_PORT,
+    DNS_PROTOCOLS,
+    ObservedFlow,
+    format_protocol_port,
+    intent_of,
+    is_local_dns_query,
+    role_of,
+)
 from meshproof.model.facts import (
     Enforcement,
     PeerKind,

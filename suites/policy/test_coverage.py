@@ -1,12 +1,13 @@
-"""Verify that each cluster has a policy that selects its database pods (NET-POL-014)."""
+"""Verify that each cluster's policies select its database pods, and can identify remote ones (NET-POL)."""
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from meshproof import ClusterRef, Finding, Plan, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.policy.conformance.intent import planned_pod
-from meshproof.analysis.policy.decide import Evaluator
+from meshproof import ClusterRef, PodRef, RegionRef, requirement
+from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
+from meshproof.analysis.policy.decide import Evaluator, subject_may_select, unmodelled_policies
 from meshproof.analysis.policy.model import (
     TIERED_KINDS,
     Direction,
@@ -22,12 +23,14 @@ from meshproof.analysis.policy.model import (
 )
 from meshproof.analysis.policy.read import world_of
 from meshproof.analysis.policy.remainder.allowed import find_validation_error
-from meshproof.analysis.policy.unmodelled import subject_may_select, unmodelled_policies
-from meshproof.model.facts import (
-    Policies,
-)
-from meshproof.model.formatting import format_list
-from meshproof.model.measurements import format_groups
+from meshproof.model.facts import Policies, PolicyEndpoint, RemoteEndpoints
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_counts, format_groups
+from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.suggestions import did_you_mean
+from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
 """Kinds that preview a policy without enforcing it."""
@@ -36,6 +39,13 @@ _DEFAULT_DECIDERS = ("not-policed", "non-isolated", "default-allow", "itself")
 _PROFILE = "profile/"
 _EXTERNAL_PEER = Endpoint("external", EndpointKind.EXTERNAL, IPv4Address("192.0.2.1"))
 _PORT = 1
+
+FEDERATION, NETWORK_SET, IDENTITY = "federation", "network-set", "identity"
+_CAUSES = {
+    FEDERATION: "the remote API server is unreachable, or the RemoteClusterConfiguration's credentials have expired",
+    NETWORK_SET: "the set is maintained manually and pod addresses have changed",
+    IDENTITY: "the agent has not synced the identities from the remote cluster's kvstore",
+}
 
 
 @requirement("NET-POL-014", needs=["policy"])
@@ -118,3 +128,163 @@ def _misplaced_policies(plan: Plan, world: World, local: list[Policy], region: s
         for policy in local:
             if selected_directions(world, policy, pod):
                 yield f"{policy.path} selects the labels of {other.name}"
+
+
+@requirement("NET-POL-002")
+def test_database_pods_have_region_label(plan: Plan, policies: Policies) -> Verdict:
+    """Verify that database pods and their templates have the role and region labels (NET-POL-002)."""
+    intent = intent_of(plan)
+    if not any(role.name == DATABASE for role in intent.roles):
+        return not_tested("database pods have a region label", "needs the policy section", opt_in=True)
+    if not intent.region_label:
+        return not_applicable("database pods have a region label", "policy.region_label is empty")
+    pods = {(pod.region, pod.name): pod for pod in database_pods(plan, policies)}
+    violations: list[Finding] = []
+    gaps = gap_findings(policies.gaps, "endpoints")
+    templates: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    for pod in pods.values():
+        expected = intent.labels(DATABASE, pod.region)
+        if mismatches := _label_mismatches(expected, dict(pod.labels)):
+            cause = "the pod has not been recreated from the current template"
+            violations.append(
+                Finding(
+                    PodRef(pod.region, pod.name),
+                    _format_labels(expected),
+                    format_list(mismatches),
+                    cause if _template_matches(pod, expected) else None,
+                )
+            )
+        if pod.database_controller not in ("", "StatefulSet"):
+            continue  # an operator's custom resource has no template of a known form
+        if pod.template_labels is None:
+            gaps.append(
+                Finding(PodRef(pod.region, pod.name), "a readable pod template", "its template could not be read")
+            )
+        elif mismatches := _label_mismatches(expected, dict(pod.template_labels)):
+            templates.setdefault((pod.region, tuple(mismatches)), []).append(pod.name)
+    violations += [
+        Finding(
+            f"the template of {format_list(sorted(names))} in " + RegionRef(region),
+            _format_labels(intent.labels(DATABASE, region)),
+            format_list(mismatches),
+            "labels that are not in the template are lost when a pod is recreated",
+        )
+        for (region, mismatches), names in templates.items()
+    ]
+    regions = {pod.region for pod in pods.values()}
+    if not gaps:
+        gaps += [
+            Finding("database pods of " + RegionRef(region.name), "to be listed", "no pod has a planned name")
+            for region in plan.regions
+            if region.name not in regions
+        ]
+    return conclude(
+        expected="database pods and any StatefulSet templates have the labels "
+        f"{format_list(intent.labels(DATABASE, ''))} as planned",
+        examined=len(pods),
+        what="database pods",
+        measured=format_counts(
+            f"{intent.region_label}={dict(pod.labels).get(intent.region_label)}" for pod in pods.values()
+        ),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def _template_matches(pod: PolicyEndpoint, expected: Mapping[str, str]) -> bool:
+    return pod.template_labels is not None and not _label_mismatches(expected, dict(pod.template_labels))
+
+
+def _label_mismatches(expected: Mapping[str, str], actual: Mapping[str, str]) -> list[str]:
+    return [
+        f"{key}={actual[key]}" if key in actual else f"no label {key}{did_you_mean(key, actual)}"
+        for key, value in expected.items()
+        if actual.get(key) != value
+    ]
+
+
+def _format_labels(labels: Mapping[str, str]) -> str:
+    return format_list(f"{key}={value}" for key, value in labels.items())
+
+
+@requirement("NET-POL-016", needs=["policy"])
+def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
+    """Verify that federation, network sets or identities cover all remote database pods (NET-POL-016)."""
+    remotes = grouped(((view.region, view.remote), view) for view in policies.remotes)
+    gaps = gap_findings(policies.gaps, "remotes", "endpoints")
+    unread = {gap.region for gap in policies.gaps if gap.concerns("remotes", "endpoints")}
+    violations: list[Finding] = []
+    examined = 0
+    for local, remote in plan.ordered_pairs():
+        views = remotes.get((local.name, remote.name), [])
+        subject = "engine of " + RegionRef(local.name) + ", pods of " + RegionRef(remote.name)
+        if not views:
+            if local.name not in unread:
+                cause = "the policy engine has only local endpoints, so remote pods match no selector"
+                observed = "no federation, network set or identities for the remote cluster"
+                violations.append(Finding(subject, "remote pods to be selectable by label", observed, cause))
+            continue
+        examined += len(views)
+        unsynced = [view for view in views if view.in_sync is False]
+        if unsynced:
+            on_nodes = f" on {format_list(view.node for view in unsynced)}" if unsynced[0].node else ""
+            observed = f"{unsynced[0].source}{on_nodes} is not in sync: {unsynced[0].detail or 'no reason reported'}"
+            layer = Layer.CONTROL if unsynced[0].source == FEDERATION else None
+            cause = _CAUSES[unsynced[0].source]
+            violations.append(Finding(subject, "to be in sync", observed, cause, layer))
+            continue
+        if remote.name not in unread:
+            violations += _address_findings(plan, policies, remote.name, views, subject)
+        if all(view.in_sync is None and view.source == FEDERATION for view in views):
+            gaps.append(Finding(subject, "a federation sync status", views[0].detail or "no status reported"))
+    return conclude(
+        expected="every cluster's policy engine can identify the database pods of every other cluster",
+        examined=examined,
+        what="remote endpoint sources",
+        measured=format_groups((view.region, f"{view.remote} by {view.source}") for view in policies.remotes),
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def _address_findings(
+    plan: Plan, policies: Policies, remote: str, views: Iterable[RemoteEndpoints], subject: str
+) -> list[Finding]:
+    """Return violations for missing and stale addresses of remote database pods."""
+    pods = [pod for pod in database_pods(plan, policies) if pod.region == remote and pod.address is not None]
+    others = [pod for pod in policies.endpoints if pod.region == remote and pod not in pods and pod.address is not None]
+    lacking: defaultdict[tuple[str, str], list[RemoteEndpoints]] = defaultdict(list)
+    findings = []
+    for view in _merge_network_sets(views):
+        if view.source == FEDERATION and not view.networks:
+            continue  # Typha reports a sync status but no addresses
+        if missing := [pod for pod in pods if not any(pod.address in network for network in view.networks)]:
+            lacking[view.source, format_list(f"{pod.name} ({pod.address})" for pod in missing)].append(view)
+        elif view.source == NETWORK_SET and (
+            unrelated := [pod for pod in others if not pod.host_network and _lists_host(view, pod.address)]
+        ):
+            names = format_list(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
+            cause = "a former database pod address was reassigned, and the new pod inherits its access"
+            findings.append(Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause))
+    for (source, absent), group in lacking.items():
+        nodes = format_list(view.node for view in group if view.node)
+        origin = f"{source} on {nodes}" if nodes else source
+        findings.append(Finding(subject, "all database pod addresses", f"{origin} lacks {absent}", _CAUSES[source]))
+    return findings
+
+
+def _merge_network_sets(views: Iterable[RemoteEndpoints]) -> Iterator[RemoteEndpoints]:
+    """Merge the network sets into one view, since each may list a single pod."""
+    sets = []
+    for view in views:
+        if view.source == NETWORK_SET:
+            sets.append(view)
+        else:
+            yield view
+    if sets:
+        yield replace(sets[0], networks=tuple(network for view in sets for network in view.networks))
+
+
+def _lists_host(view: RemoteEndpoints, address: object) -> bool:
+    """Return whether the set lists the address as a /32. A wider CIDR includes other pods deliberately."""
+    return any(network.prefixlen == network.max_prefixlen and address == network[0] for network in view.networks)

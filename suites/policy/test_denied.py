@@ -14,12 +14,12 @@ from meshproof.analysis.policy.conformance.flows import (
     probe_gaps,
     unused_test_pods,
 )
-from meshproof.analysis.policy.conformance.intent import intent_of
 from meshproof.analysis.policy.conformance.observed import (
     PROPAGATION_MODES,
     FlowResult,
     ObservedFlow,
     describe_participant,
+    intent_of,
     role_of,
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor

@@ -7,18 +7,16 @@ from statistics import median
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.reachability.localization import localize
-from meshproof.analysis.reachability.node_pairs import (
+from meshproof.analysis.reachability.performance import (
+    RTT_SPREAD_RATIO,
     group_by_regions,
     in_underlay,
     path_layer,
-    unanswered,
-    unmeasured_regions,
-)
-from meshproof.analysis.reachability.performance import (
-    RTT_SPREAD_RATIO,
     rtt_limits,
     throughput_limits,
     to_microseconds,
+    unanswered,
+    unmeasured_regions,
 )
 from meshproof.model.facts import (
     PathPerformance,

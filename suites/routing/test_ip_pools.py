@@ -18,7 +18,7 @@ from meshproof.model.facts import (
     ReachabilityMatrix,
 )
 from meshproof.model.facts.findings import gap_findings, missing_node_gaps
-from meshproof.model.facts.forwarding import CALICO_BPF_HOSTS
+from meshproof.model.facts.routing import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import equivalent_nodes, node_tables
 from meshproof.model.formatting import (
     NodeKey,

@@ -17,8 +17,7 @@ from meshproof.analysis.routing.expected import (
     remote_blocks,
     remote_filter,
 )
-from meshproof.analysis.underlay.gateways import describe_route
-from meshproof.analysis.underlay.subnets import cloud_gaps, longest_prefix_matches, route_tables
+from meshproof.analysis.underlay.vpc import cloud_gaps, describe_route, longest_prefix_matches, route_tables
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
 from meshproof.model.facts import (
     Addressing,
@@ -33,7 +32,7 @@ from meshproof.model.facts import (
     Routing,
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings, missing_node_gaps, node_gap
-from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
+from meshproof.model.facts.routing import FROM_CILIUM_MAPS
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables, reporting_nodes
 from meshproof.model.formatting import (
     NodeKey,

@@ -11,20 +11,21 @@ from meshproof.analysis.survival.availability import (
     Availability,
     format_errors,
     is_error,
+    longest_idle,
+    longest_stall,
     measure_regions,
     refused_time,
     select_operations,
     worst_stall,
 )
 from meshproof.analysis.survival.outages import (
+    REGION_LOSS_MODES,
     complete_outages,
     conclude_outages,
     sample_size_gaps,
     select_outages,
     surviving_regions,
 )
-from meshproof.analysis.survival.recovery import REGION_LOSS_MODES
-from meshproof.analysis.survival.stalls import longest_idle, longest_stall
 from meshproof.model.facts.operation import Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.facts.workloads import DatabasePod

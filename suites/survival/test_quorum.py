@@ -17,8 +17,13 @@ from meshproof.analysis.survival.availability import (
     select_operations,
 )
 from meshproof.analysis.survival.impact import SYSTEM, describe_impact, predict_impact
-from meshproof.analysis.survival.outages import complete_outages, conclude_outages, sample_size_gaps, select_outages
-from meshproof.analysis.survival.recovery import history_findings
+from meshproof.analysis.survival.outages import (
+    complete_outages,
+    conclude_outages,
+    history_findings,
+    sample_size_gaps,
+    select_outages,
+)
 from meshproof.model.facts.database import Database
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.facts.outage import Milestone, Outage

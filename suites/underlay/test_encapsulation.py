@@ -10,8 +10,12 @@ from operator import itemgetter
 
 from meshproof import Finding, PathRef, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
 from meshproof.analysis.routing.expected import planned_nodes
-from meshproof.analysis.underlay.nodes import confirmed_public_addresses
-from meshproof.analysis.underlay.ports import ENCAPSULATION_NAMES, ENCRYPTED, NO_ENCAPSULATION
+from meshproof.analysis.underlay.nodes import (
+    ENCAPSULATION_NAMES,
+    ENCRYPTED,
+    NO_ENCAPSULATION,
+    confirmed_public_addresses,
+)
 from meshproof.model.facts import (
     CraftedTunnelPacket,
     EncapsulationFacts,

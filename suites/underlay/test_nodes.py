@@ -15,11 +15,13 @@ from typing import TypeAlias
 from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
 from meshproof.analysis.underlay.nodes import (
+    PORTS,
     PRIVATE_CIDRS,
     UNFILTERED,
     confirmed_public_addresses,
+    plan_port_probes,
+    skip_port_checks,
 )
-from meshproof.analysis.underlay.ports import PORTS, plan_port_probes, skip_port_checks
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     ClockOffset,

@@ -9,7 +9,7 @@ from ipaddress import IPv4Network
 
 from meshproof import Finding, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
 from meshproof.analysis.routing.expected import natively_routed_cidrs
-from meshproof.analysis.underlay.ports import PORTS, plan_port_probes, skip_port_checks
+from meshproof.analysis.underlay.nodes import PORTS, plan_port_probes, skip_port_checks
 from meshproof.analysis.underlay.security_groups.evaluation import (
     AZURE_PLATFORM_CIDR,
     ECHO_REQUEST,

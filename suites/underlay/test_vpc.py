@@ -1,27 +1,26 @@
-"""Verify VPCs, peerings, route tables and source/destination checks from cloud facts (NET-UNDR)."""
+"""Verify VPCs, route tables, source/destination checks, and peerings and their removal (NET-UNDR)."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, collapse_addresses
 
-from meshproof import ClusterRef, ObjectRef, RegionRef, requirement
+from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, not_tested, requirement
 from meshproof.analysis.routing.expected import natively_routed_cidrs
-from meshproof.analysis.underlay.gateways import (
+from meshproof.analysis.underlay.nodes import PeeringLoss, PeeringPhase
+from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
+from meshproof.analysis.underlay.vpc import (
+    AZURE_DEFAULT_BLACKHOLES,
     OPAQUE_TARGETS,
     PathProblem,
     attachment_problems,
-    default_route,
-    describe_route,
-    trace_egress,
-    trace_to_region,
-)
-from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
-from meshproof.analysis.underlay.subnets import (
-    AZURE_DEFAULT_BLACKHOLES,
     cloud_gaps,
     cluster_subnets,
+    default_route,
+    describe_route,
     longest_prefix_matches,
     route_tables,
+    trace_egress,
+    trace_to_region,
 )
 from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import (
@@ -31,6 +30,7 @@ from meshproof.model.facts import (
     CloudRoute,
     Instance,
     PeeringEnd,
+    ProbeOutcome,
     RouteTable,
     RouteTarget,
 )
@@ -39,6 +39,8 @@ from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import Plan, RegionPlan
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.scenarios.peering_loss import PeeringOutage
+from meshproof.storage.evidence import Evidence
 
 ALWAYS = "always"
 UNENCAPSULATED = "none"
@@ -342,3 +344,54 @@ def _unseen_instances(plan: Plan, networks: CloudNetworks) -> list[Finding]:
 
 def _instance_name(instance: Instance) -> str:
     return ObjectRef(instance.region, f"instance {instance.node or instance.address}")
+
+
+@requirement("NET-UNDR-008", tested_if="the provider can remove a peering, which only a lab can", disruptive=True)
+def test_peering_loss_disconnects_only_its_pair(plan: Plan, peerings: PeeringOutage, evidence: Evidence) -> Verdict:
+    if not peerings.is_supported:
+        reason = "needs a lab: this provider cannot remove a peering"
+        return not_tested("removing a peering disconnects only its own pair of regions", reason, opt_in=True)
+    a, b = (region.name for region in plan.regions[:2])
+    loss = peerings.measure_loss(a, b)
+
+    evidence.json("pings.json", loss)
+    return check_peering_lost(plan, loss)
+
+
+def check_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
+    """Verify that removing a peering disconnects only its own pair of regions (NET-UNDR-008)."""
+    disconnected = {(loss.a, loss.b), (loss.b, loss.a)}
+    pings = {(ping.phase, ping.source, ping.target): ping for ping in loss.pings}
+    violations: list[Finding] = []
+    gaps = gap_findings(loss.gaps)
+    for phase in PeeringPhase:
+        for a, b in plan.ordered_pairs():
+            pair, subject = (a.name, b.name), PathRef(RegionRef(a.name), RegionRef(b.name) + f", {phase.value}")
+            ping = pings.get((phase, *pair))
+            if ping is None or ping.outcome is ProbeOutcome.INCONCLUSIVE:
+                gaps.append(Finding(subject, "a conclusive ping", ping.detail if ping else "not probed"))
+                continue
+            replied = ping.outcome is ProbeOutcome.OPEN
+            should_reply = phase is not PeeringPhase.WITHOUT or pair not in disconnected
+            if replied == should_reply:
+                continue
+            if phase is PeeringPhase.BEFORE:
+                gaps.append(Finding(subject, "a reply to the control ping", "no reply"))
+            elif replied:
+                cause = "traffic bypasses the peering through a gateway or a third region"
+                violations.append(Finding(subject, "no reply", "a reply", cause))
+            else:
+                cause = (
+                    "connectivity did not recover after the peering was restored"
+                    if phase is PeeringPhase.AFTER
+                    else "traffic transits the peering of another pair"
+                )
+                violations.append(Finding(subject, "a reply", "no reply", cause))
+    return conclude(
+        expected=f"removing the peering of {loss.a} and {loss.b} disconnects only that pair on the underlay",
+        examined=len(loss.pings),
+        what="cross-region pings",
+        measured=format_counts(f"{ping.outcome.value} {ping.phase.value}" for ping in loss.pings),
+        violations=violations,
+        gaps=gaps,
+    )

@@ -1,12 +1,12 @@
 """Detect connections whose observed result differs from what the network policy objects predict."""
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction
-from meshproof.analysis.policy.conformance.connectivity import WorkingPaths
 from meshproof.analysis.policy.conformance.flows import flow_subject, format_flows, group_by_peers, observed_flows
 from meshproof.analysis.policy.conformance.observed import (
     PROPAGATION_MODES,
     FlowResult,
     ObservedFlow,
+    WorkingPaths,
     describe_participant,
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor

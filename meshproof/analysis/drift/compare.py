@@ -7,8 +7,7 @@ from typing import Any
 
 from meshproof.analysis.drift import settings
 from meshproof.analysis.drift.model import Category, Change, Drift
-from meshproof.analysis.drift.policies import policy_settings
-from meshproof.analysis.drift.settings import DOWN, Context, Key, Settings
+from meshproof.analysis.drift.settings import DOWN, Context, Key, Settings, policy_settings
 from meshproof.model import facts
 from meshproof.model.facts.shared_rows import changed_rows
 from meshproof.model.formatting import format_list

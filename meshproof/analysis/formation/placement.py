@@ -2,19 +2,17 @@
 
 A Raft range needs a majority of its voters. With synchronous primary-standby replication every voter has every
 acknowledged write, so one surviving voter is enough.
+
+A zone configuration that confines replicas supplies only the cause of a finding. The verdict depends on the actual
+placement.
 """
 
+import re
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.formation.members import (
-    WORKLOADS_DATABASE,
-    database_of,
-    has_primary,
-    region_of_node,
-)
-from meshproof.analysis.formation.zone_config import find_restricting_zone
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary, region_of_node
 from meshproof.model.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
 from meshproof.model.facts.database import split_owner
 from meshproof.model.facts.findings import gap_findings
@@ -30,6 +28,11 @@ COCKROACHDB_REMEDY = "run ALTER DATABASE ... SURVIVE REGION FAILURE, which requi
 PATRONI_REMEDY = "enable synchronous_mode and synchronous_mode_strict in Patroni, with a standby in another region"
 ZONE = "zone"
 """The survival goal that does not cover a region failure."""
+
+_NUM_REPLICAS = re.compile(r"\bnum_replicas = (\d+)")
+_CONSTRAINTS = re.compile(r"\bconstraints = '([^']*)'")
+_PER_REPLICA_CONSTRAINT = re.compile(r'"?\+region=[^:,"}]+"?: ?(\d+)')
+DEFAULT_NUM_REPLICAS = "3"
 
 
 @dataclass(frozen=True)
@@ -222,3 +225,29 @@ def placement_cause(
         return "a node's locality has no region tier"
     targets = (find_restricting_zone(owner, min_regions, zones) for unit in units for owner in unit.owners)
     return next((f"the zone configuration of {target} allows fewer regions" for target in targets if target), "")
+
+
+def find_restricting_zone(owner: str, min_regions: int, zones: Iterable[ZoneConfiguration]) -> str:
+    """Return the target ("DATABASE shop") whose configuration allows fewer than `min_regions` regions, or "".
+
+    `owner` is a `Placement.owner`, such as "shop.orders". A table inherits each unset variable from its database, then
+    from the default range.
+    """
+    statements = {zone.target.replace('"', ""): zone.statement for zone in zones}
+    database, table = split_owner(owner)
+    targets = (f"TABLE {database}.public.{table}", f"DATABASE {database}", "RANGE default")
+
+    def resolve(setting: re.Pattern[str], default: str) -> tuple[str, str]:
+        for target in targets:
+            if match := setting.search(statements.get(target, "")):
+                return match[1], target
+        return default, ""
+
+    replicas, replicas_target = resolve(_NUM_REPLICAS, DEFAULT_NUM_REPLICAS)
+    if int(replicas) < min_regions:
+        return replicas_target
+    constraints, constraints_target = resolve(_CONSTRAINTS, "")
+    if constraints.startswith("["):  # list constraints apply to all replicas
+        return constraints_target if "+region=" in constraints else ""
+    counts = [int(number) for number in _PER_REPLICA_CONSTRAINT.findall(constraints)]
+    return constraints_target if len(counts) + int(replicas) - sum(counts) < min_regions else ""

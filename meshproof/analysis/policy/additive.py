@@ -13,7 +13,7 @@ from typing import TypeAlias
 from meshproof.analysis.policy.identity import Identities
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Policy, Protocol
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
-from meshproof.analysis.policy.sets.ports import LAST_PORT
+from meshproof.analysis.policy.sets import LAST_PORT
 from meshproof.model.cidr import IpAddress
 
 PORT_PROTOCOLS = (Protocol.TCP, Protocol.UDP, Protocol.SCTP)

@@ -5,10 +5,9 @@ from dataclasses import replace
 from functools import partial
 
 from meshproof.analysis.policy.additive import AdditiveRule, IpBlock, ParsedSpec, PortMatch, RulePeers
-from meshproof.analysis.policy.cilium.evaluation import parse_cilium_policies
+from meshproof.analysis.policy.cilium import parse_cilium_policies
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities, PodIndex
-from meshproof.analysis.policy.kubernetes.admin_network_policy import ADMIN
-from meshproof.analysis.policy.kubernetes.network_policy import KubernetesEngine
+from meshproof.analysis.policy.kubernetes import ADMIN, KubernetesEngine
 from meshproof.analysis.policy.model import DeadRule, Engine, Protocol, World
 from meshproof.analysis.policy.selectors.label_selector import (
     LabelOperator,
@@ -17,8 +16,7 @@ from meshproof.analysis.policy.selectors.label_selector import (
     find_conflict,
     implies,
 )
-from meshproof.analysis.policy.sets.cidrs import dual_stack_set, ipv4_set
-from meshproof.analysis.policy.sets.intervals import IntervalSet
+from meshproof.analysis.policy.sets import IntervalSet, dual_stack_set, ipv4_set
 
 _EMPTY_EXPLANATIONS = {
     "empty-rule": "a rule without peers or ports matches nothing",

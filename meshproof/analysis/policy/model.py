@@ -1,4 +1,4 @@
-"""Define the data model of policy evaluation: endpoints, policy objects, flows and decisions.
+"""Define the data model of policy evaluation: endpoints, policy objects and their field paths, flows and decisions.
 
 In every engine, a policy applies only to endpoints in its own cluster: the source's cluster decides egress and the
 target's cluster decides ingress.
@@ -10,9 +10,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any
+from typing import Any, TypeAlias
 
 from meshproof.model.cidr import IpAddress
+
+FieldPath: TypeAlias = tuple[str | int, ...]
+"""Keys and list indices, such as ("spec", "ingress", 0, "source")."""
 
 
 class Engine(str, Enum):
@@ -393,3 +396,19 @@ class DeadRule:
     by: str = ""
     explanation: str = ""
     cluster: str = ""
+
+
+def format_field_path(path: FieldPath) -> str:
+    """Format a path as "spec.ingress[0].source"."""
+    return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
+
+
+@dataclass(frozen=True)
+class FieldIssue:
+    """A validation error or warning at a field; `check` is the linter rule id."""
+
+    path: FieldPath
+    message: str
+    remedy: str = ""
+    check: str = "invalid"
+    detail: str = ""

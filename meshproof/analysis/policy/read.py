@@ -11,7 +11,6 @@ from ipaddress import IPv4Address, ip_address
 from typing import Any
 
 from meshproof.analysis.policy.cluster_dns import DNS_LABEL, DNS_PORT
-from meshproof.analysis.policy.kubernetes.support import unsupported_by_calico, why_ignored
 from meshproof.analysis.policy.model import (
     TIERED_KINDS,
     CidrGroup,
@@ -30,7 +29,7 @@ from meshproof.analysis.policy.model import (
     UnmodelledPolicy,
     World,
 )
-from meshproof.analysis.policy.settings import read_options
+from meshproof.analysis.policy.settings import read_options, unsupported_by_calico, why_ignored
 from meshproof.model.facts import Policies, PolicyEndpoint, PolicyService
 from meshproof.model.plan import Cni, Plan
 

@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from enum import Enum
 from typing import Any, TypeAlias
 
-from meshproof.analysis.policy.field_path import FieldIssue, FieldPath, format_field_path
+from meshproof.analysis.policy.model import FieldIssue, FieldPath, format_field_path
 from meshproof.analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, CLUSTER_POLICY_GROUP, KUBERNETES_GROUP
 
 

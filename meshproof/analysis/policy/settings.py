@@ -1,14 +1,28 @@
-"""Interpret the settings of policy engines: those that the evaluator models, and those that leave a result uncertain.
+"""Interpret the settings and releases of policy engines: what they enforce, and what leaves a result uncertain.
 
 A setting's key has the suffix "@SCOPE" if it applies only to some nodes or to a namespace.
+
+The API server stores policy objects whether or not anything enforces them. The sources are libcalico-go's `conversion`
+package in Calico 3.29 to 3.32, and Cilium 1.20's manual.
 """
 
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from typing import Any
 
-from meshproof.analysis.policy.label_filter import TOPOLOGY_LABELS, is_identity_label
-from meshproof.analysis.policy.model import Direction, Endpoint, Engine, EngineOptions, PolicyKind, World
+from meshproof.analysis.policy.identity import TOPOLOGY_LABELS, is_identity_label
+from meshproof.analysis.policy.model import (
+    TIERED_KINDS,
+    Direction,
+    Endpoint,
+    Engine,
+    EngineOptions,
+    FieldPath,
+    Policy,
+    PolicyKind,
+    World,
+)
 
 DELEGATED_VERIFICATION = "config.cilium.io/delegate-source-ip-verification"
 """A namespace annotation that lets its pods turn off Cilium's check of their source address."""
@@ -45,6 +59,22 @@ _BYPASSES = {
 _BOOLEANS = {"1": "true", "t": "true", "0": "false", "f": "false"}
 _DEFAULTS = {"enable-policy": "default", "policy-audit-mode": "false", "enable-source-ip-verification": "true"}
 _CIDR_MATCH_MODES = {"nodes", "pods"}
+
+CALICO_TIERS = {
+    (PolicyKind.ADMIN_NETWORK_POLICY, "Admin"): "adminnetworkpolicy",
+    (PolicyKind.BASELINE_ADMIN_NETWORK_POLICY, "Baseline"): "baselineadminnetworkpolicy",
+    (PolicyKind.CLUSTER_NETWORK_POLICY, "Admin"): "kube-admin",
+    (PolicyKind.CLUSTER_NETWORK_POLICY, "Baseline"): "kube-baseline",
+}
+"""The tier that Calico creates for each kind and API tier that it enforces."""
+
+NOT_IN_CILIUM = "Cilium enforces neither AdminNetworkPolicy nor BaselineAdminNetworkPolicy"
+
+_CALICO_RELEASES = {
+    PolicyKind.ADMIN_NETWORK_POLICY: "3.29 to 3.31",
+    PolicyKind.BASELINE_ADMIN_NETWORK_POLICY: "3.30 and 3.31",
+    PolicyKind.CLUSTER_NETWORK_POLICY: "3.32 and later",
+}
 
 
 def read_options(settings: Mapping[str, str], common: EngineOptions) -> EngineOptions:
@@ -132,3 +162,37 @@ def _is_valid_filter(setting: str | None) -> bool:
     except re.error:
         return False
     return bool(setting)
+
+
+def why_ignored(world: World, policy: Policy) -> str:
+    """Return the reason why the CNI of an observed cluster ignores a policy, or ""."""
+    if policy.rejection:
+        return f"it was rejected: {policy.rejection}"
+    if world.engine is Engine.CILIUM:
+        if policy.kind not in CILIUM_SWITCHES:
+            return NOT_IN_CILIUM
+        switch, default = CILIUM_SWITCHES[policy.kind], "false" if policy.kind in TIERED_KINDS else "true"
+        enabled = world.options_of(policy.cluster).settings.get(switch) or default
+        return "" if enabled == "true" else f"Cilium runs without {switch}"
+    if world.engine is Engine.CALICO and policy.kind in TIERED_KINDS - _calico_kinds(world, policy.cluster):
+        return (
+            f"only Calico {_CALICO_RELEASES[policy.kind]} enforce this kind; the cluster's tiers show another release"
+        )
+    return ""
+
+
+def _calico_kinds(world: World, cluster: str) -> set[PolicyKind]:
+    tiers = {each.name for each in world.tiers if each.cluster == cluster}
+    kinds = {kind for (kind, _), tier in CALICO_TIERS.items() if tier in tiers}
+    # An upgrade to 3.32 leaves the tiers of the former kinds behind.
+    return kinds & {PolicyKind.CLUSTER_NETWORK_POLICY} or kinds
+
+
+def unsupported_by_calico(spec: Mapping[str, Any]) -> Iterator[FieldPath]:
+    """Yield the paths, relative to `spec`, of the fields that Calico does not implement."""
+    for direction in ("ingress", "egress"):
+        for number, rule in enumerate(spec.get(direction) or ()):
+            for key, field in (("to", "nodes"), ("to", "domainNames"), ("ports", "namedPort")):
+                for index, item in enumerate(rule.get(key) or ()):
+                    if field in item:
+                        yield direction, number, key, index, field

@@ -1,17 +1,82 @@
-"""The limits for pod latency and throughput, relative to the node-to-node baseline."""
+"""The node pairs of the loss, latency, throughput and idle probes, and the limits relative to the node baseline."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
+from itertools import combinations
 from statistics import median
+from typing import TypeVar
 
+from meshproof.analysis.reachability.localization import Cells, Place, localize
 from meshproof.model.facts import NodePair, RttSample, ThroughputSample
-from meshproof.model.formatting import grouped
-from meshproof.model.plan import Budgets
+from meshproof.model.formatting import NodeKey, grouped, missing_pair_gaps
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Budgets, Plan
 from meshproof.model.statistics import percentile
+from meshproof.model.subjects import PathRef, RegionRef
+from meshproof.model.verdict import Finding
+
+Value = TypeVar("Value")
+
+MAX_PEERS = 4
+"""Peers of a node in each other region. Regions of up to this size are probed as a full mesh."""
 
 RTT_SPREAD_RATIO = 0.25
 """Paths between distant regions differ by more than a fixed budget."""
+
+
+def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePair]:
+    """Pair every node, in both directions, with at least `peers` nodes of each other region, or all of them.
+
+    With more than one peer, the nodes of a region also form a ring, which separates a node from its region's uplink.
+    """
+    regions = grouped((node[0], node) for node in sorted(nodes))
+    links = [
+        (first[index % len(first)], second[(index + step) % len(second)])
+        for first, second in combinations(regions.values(), 2)
+        for index in range(max(len(first), len(second)))
+        for step in range(peers)
+    ]
+    if peers > 1:
+        links += [(ring[index - 1], node) for ring in regions.values() for index, node in enumerate(ring)]
+    return list(dict.fromkeys(NodePair(*ends) for a, b in links if a != b for ends in ((a, b), (b, a))))
+
+
+def affordable_pairs(nodes: Iterable[NodeKey], limit: float) -> list[NodePair]:
+    """Return the plan with the most peers that has at most `limit` pairs; nothing if one peer needs more."""
+    nodes = list(nodes)
+    plans = (plan_pairs(nodes, peers) for peers in range(MAX_PEERS, 0, -1))
+    return next((pairs for pairs in plans if len(pairs) <= limit), [])
+
+
+def group_by_regions(values: Iterable[tuple[NodePair, Value]]) -> dict[str, list[Value]]:
+    """Group values by "SOURCE -> TARGET" region, in alphabetical order. Pairs within a region are left out."""
+    groups = grouped((pair.regions, value) for pair, value in values)
+    return {PathRef(RegionRef(a), RegionRef(b)): groups[a, b] for a, b in sorted(groups) if a != b}
+
+
+def unmeasured_regions(plan: Plan, pairs: Iterable[NodePair]) -> list[Finding]:
+    """Return a gap for each ordered pair of regions without a node pair."""
+    measured = {pair.regions for pair in pairs}
+    return missing_pair_gaps(plan, measured, "a measurement", "not measured")
+
+
+def unanswered(plan: Plan, answered: Mapping[NodePair, bool], observed: str) -> list[Finding]:
+    """Return gaps for the paths that do not work at all, or were not probed. Other requirements evaluate those."""
+    places = localize({pair: (not works, 1) for pair, works in answered.items()})
+    return [Finding(place.name, "a working path", observed) for place in places] + unmeasured_regions(plan, answered)
+
+
+def in_underlay(place: Place, cells: Cells, limit: float) -> bool:
+    """Return whether the place's pairs also fail in the host network, as far as `cells` has them."""
+    hosts = [cells[host] for pair in place.pairs if (host := replace(pair, on_host=True)) in cells]
+    return sum(failures for failures, _ in hosts) > limit * sum(trials for _, trials in hosts)
+
+
+def path_layer(underlay: bool) -> Layer:
+    """Return the layer of a fault that does or does not affect traffic between the nodes themselves."""
+    return Layer.UNDERLAY if underlay else Layer.ENCAPSULATION
 
 
 def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> dict[NodePair, float]:

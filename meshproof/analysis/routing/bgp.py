@@ -1,6 +1,6 @@
 """Describe BGP sessions, and find the likely cause of one that is down."""
 
-from meshproof.analysis.policy.selectors.parser import SelectorError, parse_selector
+from meshproof.analysis.policy.selectors.syntax import SelectorError, parse_selector
 from meshproof.model.facts import BgpPeering, BgpSession, MeshConfiguration, Node
 from meshproof.model.formatting import missing_region_gaps
 from meshproof.model.plan import Plan

@@ -1,4 +1,4 @@
-"""Measure the downtime and classify the errors that each region's SQL clients saw during an outage."""
+"""Measure the downtime, stalls and errors of each region's SQL clients during an outage, against the budgets."""
 
 import re
 from bisect import bisect_left
@@ -6,13 +6,14 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
-from itertools import pairwise, zip_longest
+from itertools import accumulate, pairwise, zip_longest
 
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
-from meshproof.analysis.survival.stalls import longest_stall
 from meshproof.model.facts.operation import READS, Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
 
 JITTER_S = 2.0
@@ -23,6 +24,9 @@ MIN_ACKS = 5
 
 MIN_WRITE_ATTEMPTS = 3
 """The unacknowledged write attempts needed to conclude that a region accepts none."""
+
+HITLESS_MODES = (OutageMode.CONTROL_PLANE, OutageMode.ROUTING)
+"""The modes to which `budgets.stall` applies instead of `budgets.rto`."""
 
 
 class AccessType(str, Enum):
@@ -269,3 +273,115 @@ _CONNECTION_ERRORS = {
     "certificate not trusted": re.compile(r"certificate|verify"),
 }
 """Connection errors in order of precedence: a multi-host connection attempt reports one error per host."""
+
+
+def longest_stall(operations: Sequence[Operation], since: float, until: float) -> float:
+    """Return the longest interval (s) in which operations were pending or failing and none succeeded.
+
+    A stall starts at the last success or the next invocation, whichever is later, so idle time does not count. A fast
+    failure does not end it.
+
+    Args:
+        operations: the reads or the writes of one region, sorted by completion.
+        since: the start of the window (s, monotonic).
+        until: the end of the window, which truncates an ongoing stall.
+    """
+    successes = [op.completed for op in operations if op.result is OperationResult.OK and since < op.completed < until]
+    first_invoked = list(accumulate((op.invoked for op in reversed(operations)), min, initial=until))[::-1]
+    longest, index = 0.0, 0
+    for last, success in pairwise((since, *successes, until)):
+        while index < len(operations) and operations[index].completed <= last:
+            index += 1
+        longest = max(longest, success - max(last, first_invoked[index]))
+    return longest
+
+
+def longest_idle(operations: Iterable[Operation], since: float, until: float) -> float:
+    """Return the longest interval (s) in the window with no operation in flight. It could hide a stall."""
+    longest, covered = 0.0, since
+    for operation in sorted(operations, key=lambda operation: operation.invoked):
+        if operation.completed > since and operation.invoked < until:
+            longest = max(longest, operation.invoked - covered)
+            covered = max(covered, operation.completed)
+    return max(longest, until - covered)
+
+
+@dataclass(frozen=True)
+class DowntimeRow:
+    """The downtime of reads or writes in one region. Durations are in seconds.
+
+    Attributes:
+        downtime: the longest interval without an acknowledgement until healing.
+        budgeted_downtime: the value compared with `budget`: `downtime`, or the longest stall in a hitless mode.
+        budget: None if the region need not be available.
+        resumed: whether service resumed before healing.
+        rejoin_downtime: the longest interval without an acknowledgement since healing started.
+        rejoin_time: the time from healing to full replication; None if not observed.
+        errors: the client error counts by category.
+    """
+
+    region: str
+    work: AccessType
+    downtime: float
+    budgeted_downtime: float
+    budget: float | None
+    resumed: bool
+    rejoin_downtime: float
+    rejoin_time: float | None
+    errors: str
+
+    @property
+    def within_budget(self) -> bool:
+        """Whether service resumed within the budget; true without a budget."""
+        return self.budget is None or (self.resumed and self.budgeted_downtime <= self.budget)
+
+
+def exceeds_budget(plan: Plan, outage: Outage) -> bool:
+    """Return whether failover or recovery exceeded its budget."""
+    rejoin, rto = plan.budgets.rejoin.total_seconds(), plan.budgets.rto.total_seconds()
+    healed, recovered = outage.at(Milestone.HEALED), outage.at(Milestone.RECOVERED)
+    if healed is None or recovered is None or recovered - healed > rejoin:
+        return True
+    return any(
+        not row.within_budget
+        or row.rejoin_downtime > (rejoin if row.budget is None else rto)
+        or (outage.mode is OutageMode.POD_EACH and not row.resumed)
+        for row in downtime_rows(plan, outage)
+    )
+
+
+def downtime_rows(plan: Plan, outage: Outage) -> tuple[DowntimeRow, ...]:
+    """Return a read row and a write row per region, or no rows if injection or healing was not recorded."""
+    injected, healed, recovered = (
+        outage.at(milestone) for milestone in (Milestone.INJECTING, Milestone.HEALED, Milestone.RECOVERED)
+    )
+    rows = []
+    for region in (region.name for region in plan.regions):
+        for work in AccessType:
+            availability = measure_availability(outage, region, work)
+            if availability is None or injected is None:
+                continue
+            operations = select_operations(outage.operations, region, work)
+            stall = worst_stall(outage, region, work, injected, outage.at(Milestone.HEALING) or injected)
+            rows.append(
+                DowntimeRow(
+                    region=region,
+                    work=work,
+                    downtime=availability.downtime,
+                    budgeted_downtime=stall if outage.mode in HITLESS_MODES else availability.downtime,
+                    budget=_budget(plan, outage, region),
+                    resumed=availability.resumed,
+                    rejoin_downtime=availability.rejoin_downtime,
+                    rejoin_time=None if healed is None or recovered is None else recovered - healed,
+                    errors=format_errors(operations),
+                )
+            )
+    return tuple(rows)
+
+
+def _budget(plan: Plan, outage: Outage, region: str) -> float | None:
+    if outage.mode is not OutageMode.ROUTING and (
+        region in outage.regions or 2 * len(outage.regions) >= len(plan.regions)
+    ):
+        return None
+    return (plan.budgets.stall if outage.mode in HITLESS_MODES else plan.budgets.rto).total_seconds()

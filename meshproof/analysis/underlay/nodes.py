@@ -1,20 +1,24 @@
-"""The public addresses of nodes, and the observations made while a peering is removed.
+"""The public addresses of nodes, their TCP ports to probe, and the observations made while a peering is removed.
 
 A refused connection shows that a port is unfiltered. That passes between nodes, where other requirements cover the
 listener, and fails from the internet. A timeout from the internet counts only if a control probe reached the address.
 """
 
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
+from itertools import islice, product
 
+from meshproof.analysis.routing.expected import list_border_nodes
 from meshproof.model.cidr import parse_ipv4
-from meshproof.model.facts import (
-    Gap,
-    ProbeOutcome,
-    Underlay,
-)
+from meshproof.model.facts import Gap, Inventory, Node, PortRole, ProbeEndpoint, ProbeOutcome, Service, Underlay
 from meshproof.model.fleet import VantageKind
+from meshproof.model.formatting import NodeKey, format_list
+from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan
+from meshproof.model.sampling import NodePair, NodeSample, select_pairs
+from meshproof.model.subjects import ClusterRef
+from meshproof.model.verdict import Finding, Verdict, not_applicable
 
 PRIVATE_CIDRS = tuple(
     IPv4Network(text)
@@ -23,6 +27,29 @@ PRIVATE_CIDRS = tuple(
 """CIDRs that are not routed on the internet: RFC 1918, RFC 6598, link-local and loopback."""
 UNFILTERED = frozenset({ProbeOutcome.OPEN, ProbeOutcome.REFUSED})
 """Outcomes that require a round trip to the target."""
+
+CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+TYPHA_LABEL = ("k8s-app", "calico-typha")
+CLUSTERMESH_SERVICE = "clustermesh-apiserver"
+MANAGED = "the API server of a managed control plane runs on no node, so its port is not verified"
+
+PORTS = {
+    PortRole.SSH: (22,),
+    PortRole.API_SERVER: (6443,),
+    PortRole.KUBELET: (10250,),
+    PortRole.ETCD: (2379, 2380),
+    PortRole.BGP: (179,),
+    PortRole.TYPHA: (5473,),
+    PortRole.HEALTH: (4240,),
+}
+"""Well-known TCP ports. Mesh control plane and database ports depend on the environment."""
+
+ADMIN_PORT_ROLES = (PortRole.SSH, PortRole.API_SERVER)
+INTERNAL_PORT_ROLES = (PortRole.KUBELET, PortRole.ETCD, PortRole.BGP, PortRole.TYPHA, PortRole.HEALTH)
+
+ENCAPSULATION_NAMES = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
+NO_ENCAPSULATION = "cni.encapsulation is none"
+ENCRYPTED = "cni.encryption hides the tunnel from the underlay; see NET-MTU-012"
 
 
 def confirmed_public_addresses(underlay: Underlay) -> frozenset[str]:
@@ -71,3 +98,182 @@ class PeeringLoss:
     b: str
     pings: tuple[RegionPing, ...]
     gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class PortProbeSpec:
+    """A planned TCP connect probe from a node to another node or, if `via_load_balancer`, to a load balancer."""
+
+    source: ProbeEndpoint
+    target: ProbeEndpoint
+    role: PortRole
+    port: int
+    via_load_balancer: bool = False
+
+
+@dataclass(frozen=True)
+class PortConnections:
+    """Connections that each of `sources`, which are nodes of one region, needs to each of `targets` but itself."""
+
+    sources: Mapping[NodeKey, ProbeEndpoint]
+    targets: Mapping[NodeKey, ProbeEndpoint]
+    role: PortRole
+    ports: tuple[int, ...]
+    via_load_balancer: bool = False
+
+    @property
+    def region_pairs(self) -> set[tuple[str, str]]:
+        """The (source, target) regions of the connections."""
+        return {(a[0], b[0]) for a in islice(self.sources, 2) for b in self.targets if a != b}
+
+    def probe_specs(self, pairs: Iterable[NodePair]) -> Iterator[PortProbeSpec]:
+        """Yield a probe per port for these pairs of a source and a target."""
+        for (a, b), port in product(pairs, self.ports):
+            yield PortProbeSpec(self.sources[a], self.targets[b], self.role, port, self.via_load_balancer)
+
+
+@dataclass(frozen=True)
+class PortPlan:
+    """The planned port probes and their targets.
+
+    Attributes:
+        endpoints: all nodes with an InternalIP.
+        connections: the connections that nodes need.
+        control_planes: addresses of the control plane nodes.
+        mesh_node_ports: NodePorts of clustermesh-apiserver in all regions.
+        unexposed_regions: Cilium regions where that Service has no known NodePort or load balancer.
+        database: the database's ports.
+        managed_regions: federated Calico regions whose API server runs on none of their nodes.
+    """
+
+    endpoints: tuple[ProbeEndpoint, ...]
+    connections: tuple[PortConnections, ...]
+    control_planes: frozenset[IPv4Address]
+    mesh_node_ports: tuple[int, ...]
+    unexposed_regions: tuple[str, ...]
+    database: tuple[int, ...]
+    managed_regions: tuple[str, ...] = ()
+
+    def probe_specs(self, sample: NodeSample | None = None) -> Iterator[PortProbeSpec]:
+        """Yield the probes that nodes send: one per connection, or per sampled connection."""
+        for each in self.connections:
+            yield from each.probe_specs(select_pairs(sample, list(each.sources), list(each.targets)))
+
+    @property
+    def gaps(self) -> list[Finding]:
+        """A gap for each mesh control plane that has no address to probe."""
+        return [
+            Finding(
+                ClusterRef(region),
+                "a NodePort or load balancer for the mesh control plane",
+                f"no NodePort or load balancer found for Service {CLUSTERMESH_SERVICE}",
+            )
+            for region in self.unexposed_regions
+        ]
+
+    @property
+    def warnings(self) -> list[str]:
+        """A remark if some API servers have no address to probe."""
+        return [f"{format_list(self.managed_regions)}: {MANAGED}"] if self.managed_regions else []
+
+    def external_ports(self, vantage: VantageKind, node: IPv4Address) -> Iterator[tuple[PortRole, int]]:
+        """Yield the ports of a node that must be open to administrators, or closed to any other vantage point."""
+        if vantage is VantageKind.ADMIN:
+            for role in ADMIN_PORT_ROLES:
+                if role is not PortRole.API_SERVER or node in self.control_planes:
+                    yield from ((role, port) for port in PORTS[role])
+            return
+        for role in INTERNAL_PORT_ROLES:
+            yield from ((role, port) for port in PORTS[role])
+        yield from ((PortRole.MESH_CONTROL_PLANE, port) for port in self.mesh_node_ports)
+        yield from ((PortRole.DATABASE, port) for port in self.database)
+
+
+def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
+    """Plan a probe for each connection that nodes need.
+
+    Within a cluster these go to kubelet, API server, etcd, and Typha or Cilium health. Across clusters they go to the
+    mesh control plane and the route reflectors. Every node probes remote reflectors, because TCP MD5 makes the probes
+    between BGP peers time out.
+    """
+    endpoints = [
+        ProbeEndpoint(node.region, node.name, node.name, node.internal_ip, on_host=True)
+        for node in inventory.nodes
+        if node.internal_ip is not None
+    ]
+    servers = _node_endpoints(endpoints, (node for node in inventory.nodes if node.label(CONTROL_PLANE) is not None))
+    borders = (node for region in plan.regions for node in list_border_nodes(plan, inventory, region.name))
+    reflectors = _node_endpoints(endpoints, () if plan.bgp is BgpTopology.NONE else borders)
+    typha = {
+        (pod.region, pod.node) for pod in inventory.pods if TYPHA_LABEL in pod.labels and pod.host_network and pod.node
+    }
+    mesh_services = {
+        service.region: service
+        for service in inventory.services
+        if service.name == CLUSTERMESH_SERVICE and (service.node_ports or service.balancers)
+    }
+    connections: list[PortConnections] = []
+    calico, cilium = plan.cni is Cni.CALICO_BGP, plan.cni is Cni.CILIUM_CLUSTERMESH
+
+    def require(
+        sources: Iterable[ProbeEndpoint],
+        targets: Iterable[ProbeEndpoint],
+        role: PortRole,
+        ports: tuple[int, ...] | None = None,
+        *,
+        balanced: bool = False,
+    ) -> None:
+        senders, receivers = ({(end.region, end.node): end for end in ends} for ends in (sources, targets))
+        connections.append(PortConnections(senders, receivers, role, PORTS[role] if ports is None else ports, balanced))
+
+    for region in dict.fromkeys(end.region for end in endpoints):
+        local = [end for end in endpoints if end.region == region]
+        local_servers = [end for end in servers if end.region == region]
+        require(local, local, PortRole.KUBELET)
+        require(local, local_servers, PortRole.API_SERVER)
+        require(local_servers, local_servers, PortRole.ETCD)
+        if calico:
+            require(local, (end for end in local if (region, end.node) in typha), PortRole.TYPHA)
+            require(local, (end for end in reflectors if end.region != region), PortRole.BGP)
+            remote_servers = (end for end in servers if end.region != region and plan.cni_settings.federation)
+            require(local, remote_servers, PortRole.MESH_CONTROL_PLANE, PORTS[PortRole.API_SERVER])
+        elif cilium:
+            require(local, local, PortRole.HEALTH)
+            for other, service in mesh_services.items():
+                if other != region:
+                    remote = (end for end in endpoints if end.region == other)
+                    require(local, remote, PortRole.MESH_CONTROL_PLANE, service.node_ports)
+                    balancers = _load_balancer_endpoints(service)
+                    require(local, balancers, PortRole.MESH_CONTROL_PLANE, service.ports, balanced=True)
+    return PortPlan(
+        endpoints=tuple(endpoints),
+        connections=tuple(each for each in connections if each.ports and each.region_pairs),
+        control_planes=frozenset(target.address for target in servers),
+        mesh_node_ports=tuple(sorted({port for service in mesh_services.values() for port in service.node_ports})),
+        unexposed_regions=tuple(region.name for region in plan.regions if cilium and region.name not in mesh_services),
+        database=plan.database.ports if plan.database else (),
+        managed_regions=tuple(
+            sorted(
+                {each.region for each in endpoints if calico and plan.cni_settings.federation}
+                - {each.region for each in servers}
+            )
+        ),
+    )
+
+
+def skip_port_checks(plan: Plan) -> Verdict | None:
+    """Return the verdict for NET-UNDR-011 if no node connects to another by design, else None."""
+    peered = plan.cni is Cni.CALICO_BGP and (plan.cni_settings.federation or plan.bgp is not BgpTopology.NONE)
+    if peered or plan.cni is Cni.CILIUM_CLUSTERMESH or any(region.node_counts[-1] > 1 for region in plan.regions):
+        return None
+    return not_applicable("ports are open between nodes", "every cluster has one node and no mesh control plane")
+
+
+def _load_balancer_endpoints(service: Service) -> list[ProbeEndpoint]:
+    names = {address: f"load balancer {address}" for address in service.balancers}
+    return [ProbeEndpoint(service.region, name, name, address, on_host=True) for address, name in names.items()]
+
+
+def _node_endpoints(endpoints: Iterable[ProbeEndpoint], nodes: Iterable[Node]) -> list[ProbeEndpoint]:
+    names = {(node.region, node.name) for node in nodes}
+    return [endpoint for endpoint in endpoints if (endpoint.region, endpoint.node) in names]

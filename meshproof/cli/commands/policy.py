@@ -8,8 +8,13 @@ from pathlib import Path
 import click
 
 from meshproof.analysis.policy.lint.findings import LintFinding, LintLevel
-from meshproof.analysis.policy.lint.inventory import InventoryError, PodInventory, read_inventory
-from meshproof.analysis.policy.lint.manifests import PolicyManifest, read_manifests
+from meshproof.analysis.policy.lint.manifests import (
+    InventoryError,
+    PodInventory,
+    PolicyManifest,
+    read_inventory,
+    read_manifests,
+)
 from meshproof.analysis.policy.lint.report import COLOURED, PLAIN, as_json, as_sarif, as_text
 from meshproof.analysis.policy.lint.run import lint
 

@@ -6,15 +6,12 @@ that depends on a missing fact returns inconclusive, never met. The model is the
 Clusters are identified by region name, nodes and pods by their Kubernetes names.
 """
 
-from meshproof.model.facts.addressing import *
 from meshproof.model.facts.cloud import *
-from meshproof.model.facts.components import *
 from meshproof.model.facts.configuration import *
 from meshproof.model.facts.database import *
 from meshproof.model.facts.dns import *
 from meshproof.model.facts.encapsulation import *
 from meshproof.model.facts.federation import *
-from meshproof.model.facts.forwarding import *
 from meshproof.model.facts.gap import *
 from meshproof.model.facts.inventory import *
 from meshproof.model.facts.mtu import *

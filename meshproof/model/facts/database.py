@@ -7,8 +7,7 @@ import re
 from dataclasses import dataclass
 from enum import Enum
 
-from meshproof.model.facts.gap import Gap
-from meshproof.model.facts.repetition import Repetition
+from meshproof.model.facts.gap import Gap, Repetition
 
 COCKROACHDB, POSTGRESQL = "cockroachdb", "postgresql"
 """Engine names. PostgreSQL with Patroni and etcd is the lab's stand-in for CockroachDB."""

@@ -4,10 +4,9 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import Gap, Repetition
 from meshproof.model.facts.quality import ServiceSample
 from meshproof.model.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
-from meshproof.model.facts.repetition import Repetition
 
 
 @dataclass(frozen=True)

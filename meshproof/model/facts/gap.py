@@ -1,4 +1,4 @@
-"""The record of a fact that is missing because a probe or API request failed."""
+"""Records that qualify an observation: a fact that is missing, and the confirmation of a failure."""
 
 from __future__ import annotations
 
@@ -44,3 +44,23 @@ class Gap:
     def concerns(self, *parts: str) -> bool:
         """Return whether the gap affects one of these fields, or any field if none is given."""
         return not (parts and self.parts) or not set(parts).isdisjoint(self.parts)
+
+
+@dataclass(frozen=True)
+class Repetition:
+    """Marks an observation as the second one, taken beside a control because the first had failed.
+
+    A failure is confirmed only if it repeats while the control passes. Verdicts report both observations, so that an
+    intermittent fault remains visible.
+
+    Attributes:
+        first: how the first observation failed.
+        control_failure: how the control failed; "" if it passed.
+    """
+
+    first: str
+    control_failure: str = ""
+
+    def describe(self, second: str) -> str:
+        """Return the second observation together with the first and the control."""
+        return f"{second} (first attempt: {self.first}; control: {self.control_failure or 'passed'})"

@@ -4,9 +4,14 @@ from collections import defaultdict
 from dataclasses import dataclass
 
 from meshproof.analysis.policy.conformance.access_table import format_open_ports
-from meshproof.analysis.policy.conformance.connectivity import WorkingPaths
 from meshproof.analysis.policy.conformance.flows import flows_by_intent, working_paths
-from meshproof.analysis.policy.conformance.observed import PROPAGATION_MODES, FlowResult, ObservedFlow, role_of
+from meshproof.analysis.policy.conformance.observed import (
+    PROPAGATION_MODES,
+    FlowResult,
+    ObservedFlow,
+    WorkingPaths,
+    role_of,
+)
 from meshproof.model.facts import Enforcement, Participant, PeerKind, ProbeMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import DATABASE, PolicyPlan

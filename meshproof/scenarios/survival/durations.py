@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.survival.recovery import REGION_LOSS_MODES
+from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Plan

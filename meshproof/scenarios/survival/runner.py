@@ -14,11 +14,22 @@ from typing import TYPE_CHECKING
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
-from meshproof.analysis.survival.availability import MIN_WRITE_ATTEMPTS, AccessType, is_error, select_operations
-from meshproof.analysis.survival.downtime import exceeds_budget
-from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
-from meshproof.analysis.survival.stalls import longest_stall
-from meshproof.analysis.survival.user_data import longest_excess, spared_canaries, unavailable_ranges
+from meshproof.analysis.survival.availability import (
+    MIN_WRITE_ATTEMPTS,
+    AccessType,
+    exceeds_budget,
+    is_error,
+    longest_stall,
+    select_operations,
+)
+from meshproof.analysis.survival.impact import (
+    describe_impact,
+    longest_excess,
+    missing_acceptance,
+    predict_impact,
+    spared_canaries,
+    unavailable_ranges,
+)
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination

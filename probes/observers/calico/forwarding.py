@@ -10,7 +10,7 @@ from typing import Any
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FilterSet, Forwarding, Gap
-from meshproof.model.facts.forwarding import CALICO_BPF_HOSTS
+from meshproof.model.facts.routing import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import Rows
 from meshproof.model.formatting import NodeKey
 from meshproof.probes.observers.routing.kernel import observe_kernels

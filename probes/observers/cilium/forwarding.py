@@ -16,7 +16,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import PrefixTable, covers
 from meshproof.model.facts import FibRoute, Forwarding, Gap
-from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
+from meshproof.model.facts.routing import FROM_CILIUM_MAPS
 from meshproof.model.facts.shared_rows import (
     RowCollector,
     node_tables,

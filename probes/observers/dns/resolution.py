@@ -38,7 +38,7 @@ from meshproof.model.facts import (
     SampleKind,
     ServiceSample,
 )
-from meshproof.model.facts.repetition import Repetition
+from meshproof.model.facts.gap import Repetition
 from meshproof.model.fleet import Capability, VantageKind
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.dns.discovery import (

@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.policy.conformance.intent import database_pods
+from meshproof.analysis.policy.conformance.observed import database_pods
 from meshproof.analysis.policy.model import Engine
 from meshproof.analysis.policy.read import AGENTS
 from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS

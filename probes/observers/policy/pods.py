@@ -14,7 +14,7 @@ from functools import cache, partial
 from itertools import count
 from threading import Lock
 
-from meshproof.analysis.policy.conformance.intent import intent_of
+from meshproof.analysis.policy.conformance.observed import intent_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.pods import with_settings

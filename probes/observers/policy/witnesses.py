@@ -10,8 +10,7 @@ from meshproof.analysis.policy.conformance.closed_world import evaluate_remainde
 from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import endpoint_of
 from meshproof.analysis.policy.model import Endpoint, World
-from meshproof.analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
-from meshproof.analysis.policy.remainder.search import ExcessFlows
+from meshproof.analysis.policy.remainder.search import ExcessFlows, choose_probe_flow, labels_to_probe
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import PeerKind, Policies, WitnessProbe
 from meshproof.model.plan import DATABASE

@@ -5,7 +5,7 @@ from datetime import timedelta
 from itertools import groupby
 from operator import itemgetter
 
-from meshproof.analysis.reachability.node_pairs import plan_pairs
+from meshproof.analysis.reachability.performance import plan_pairs
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, HeartbeatSample, IdleConnections, IdleSample, NodePair
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S

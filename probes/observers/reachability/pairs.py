@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from meshproof.analysis.reachability.node_pairs import affordable_pairs
+from meshproof.analysis.reachability.performance import affordable_pairs
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, NodePair

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address
 from typing import Any
 from urllib.parse import urlsplit
 
-from meshproof.analysis.underlay.ports import PortPlan, PortProbeSpec, plan_port_probes
+from meshproof.analysis.underlay.nodes import PortPlan, PortProbeSpec, plan_port_probes
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ExecFailed, ProbeError

@@ -51,7 +51,7 @@ from meshproof.model.facts import (
     Service,
     ServiceProbe,
 )
-from meshproof.model.facts.forwarding import FROM_CILIUM_MAPS
+from meshproof.model.facts.routing import FROM_CILIUM_MAPS
 from meshproof.model.plan import Budgets, Cni, CniSettings, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
 from tests.unit.analysis.world import TCP_PORT, World, mtu_facts
 

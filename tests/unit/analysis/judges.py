@@ -12,11 +12,7 @@ from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome, Verdict
 from meshproof.model.waivers import apply_waivers
 from meshproof.suites.addressing import test_allocation
-from meshproof.suites.control_plane import (
-    test_datastore,
-    test_global_services,
-    test_health,
-)
+from meshproof.suites.control_plane import test_datastore, test_health, test_remote_clusters
 from meshproof.suites.control_plane.test_health import test_agents_reach_all_nodes, test_all_sessions_are_established
 from meshproof.suites.control_plane.test_remote_clusters import (
     test_all_clusters_are_connected,
@@ -24,7 +20,7 @@ from meshproof.suites.control_plane.test_remote_clusters import (
     test_remote_clusters_are_configured,
 )
 from meshproof.suites.mtu import test_path_mtu
-from meshproof.suites.reachability import test_egress, test_matrix, test_performance, test_services
+from meshproof.suites.reachability import test_matrix, test_performance, test_services
 from meshproof.suites.routing import (
     test_cluster_id,
     test_ip_pools,
@@ -92,7 +88,7 @@ COMMON: Judges = {
     "NET-POD-006": lambda w: test_matrix.check_inside_clusters(w.plan, w.reachability),
     "NET-POD-007": lambda w: test_matrix.test_tunnel_has_no_extra_hops(w.plan, w.reachability),
     "NET-POD-008": lambda w: test_services.test_cluster_ips_respond(w.plan, w.paths),
-    "NET-POD-009": lambda w: test_egress.test_pods_reach_the_internet(w.plan, w.inventory, w.paths),
+    "NET-POD-009": lambda w: test_services.test_pods_reach_the_internet(w.plan, w.inventory, w.paths),
     "NET-POD-012": lambda w: test_performance.test_latency_overhead_within_budget(w.plan, w.performance),
     "NET-POD-013": lambda w: test_performance.test_throughput_ratio_within_budget(w.plan, w.performance),
     "NET-MTU-001": lambda w: test_path_mtu.test_pod_mtu_allows_for_overhead(w.plan, w.mtu),
@@ -145,7 +141,7 @@ CILIUM_ONLY: Judges = {
     "MESH-CP-012": lambda w: test_mesh_endpoints_are_open(w.plan, w.inventory, w.federation),
     "MESH-CP-013": lambda w: test_datastore.test_no_etcd_port_conflict(w.plan, w.inventory, w.federation),
     "MESH-CP-015": lambda w: test_agents_reach_all_nodes(w.plan, w.inventory, w.federation),
-    "MESH-CP-018": lambda w: test_global_services.test_global_services_span_clusters(w.plan, w.federation),
+    "MESH-CP-018": lambda w: test_remote_clusters.test_global_services_span_clusters(w.plan, w.federation),
     "MESH-CP-019": lambda w: test_datastore.test_etcd_tolerates_member_loss(w.plan, w.inventory),
 }
 

@@ -13,8 +13,8 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any
 
-from meshproof.analysis.reachability.node_pairs import plan_pairs
-from meshproof.analysis.underlay.ports import plan_port_probes
+from meshproof.analysis.reachability.performance import plan_pairs
+from meshproof.analysis.underlay.nodes import plan_port_probes
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model import facts
 from meshproof.model.facts import PacketOrigin, Probe, ProbeOutcome, ProbeProtocol

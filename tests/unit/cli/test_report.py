@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from meshproof.cli.main import main
-from meshproof.reporting.allure.history import render_history
+from meshproof.reporting.allure.page import render_history
 from meshproof.reporting.integrity import render_checksums
 from meshproof.reporting.loader import load_run
 from meshproof.reporting.model import SCHEMA_FILE, schema_text

@@ -10,12 +10,11 @@ from meshproof.model.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcom
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GateScope
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.aggregation import aggregate_results
+from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.compliance import Report, build_compliance
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.loader import FinishedRun, read_optional
 from meshproof.reporting.outages import REPORTS, write_report
-from meshproof.reporting.results import CheckResult
 from meshproof.storage.evidence import describe_file
 from meshproof.storage.facts import facts_file, read_facts, write_facts
 from meshproof.storage.run_folder import Run

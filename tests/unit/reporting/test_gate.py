@@ -7,9 +7,8 @@ import pytest
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.plan import GateScope
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
 from meshproof.reporting.gate import Gate
-from meshproof.reporting.results import CheckResult
 
 TWO_REGIONS = "DB-SURV-006"
 

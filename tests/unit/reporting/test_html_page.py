@@ -7,8 +7,7 @@ import pytest
 from meshproof.analysis.drift.model import Category, Change, Drift
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Tls
-from meshproof.reporting.html.key_figures import EVALUATED_BY
-from meshproof.reporting.html.page import render_html
+from meshproof.reporting.html.page import EVALUATED_BY, render_html
 from meshproof.storage.facts import read_facts
 from tests.browser import chromium
 from tests.unit.analysis.survival.outage_samples import outage

@@ -7,9 +7,8 @@ import pytest
 from meshproof.model.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html import outages
-from meshproof.reporting.html.matrices import MAX_ROWS, Cell, build_matrices
+from meshproof.reporting.html.matrices import MAX_ROWS, Cell, build_links, build_matrices
 from meshproof.reporting.html.policy import access_rows
-from meshproof.reporting.html.topology import build_links
 from meshproof.storage.facts import facts_file, read_facts
 from tests.unit.analysis.survival.outage_samples import UNTIL_HEALED, outage
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, A, B, C, finished_run, probe_matrix

@@ -7,12 +7,12 @@ from xml.etree import ElementTree
 
 import pytest
 
-from meshproof.analysis.survival.downtime import exceeds_budget
+from meshproof.analysis.survival.availability import exceeds_budget
 from meshproof.analysis.survival.network import NetworkSignal, find_interruptions
 from meshproof.model.facts import DnsSample, Milestone, PathSample, RouteSample
 from meshproof.model.fleet import OutageMode
-from meshproof.reporting.figures.outage_timeline import draw_timeline
 from meshproof.reporting.outages import network_as_csv, write_report
+from meshproof.reporting.timeline import draw_timeline
 from tests.unit.analysis.survival.outage_samples import (
     HEALED,
     INJECTING,

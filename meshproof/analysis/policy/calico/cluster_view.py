@@ -21,7 +21,6 @@ from meshproof.analysis.policy.calico.rules import (
     parse_calico_policy,
     protocol_bit,
 )
-from meshproof.analysis.policy.kubernetes.support import CALICO_TIERS
 from meshproof.analysis.policy.model import (
     TIERED_KINDS,
     Direction,
@@ -37,7 +36,8 @@ from meshproof.analysis.policy.model import (
 )
 from meshproof.analysis.policy.selectors.endpoint_labels import is_selectable, network_set_labels, pod_labels
 from meshproof.analysis.policy.selectors.label_index import LabelIndex, bit_positions, to_bitset
-from meshproof.analysis.policy.sets.cidrs import address_number, dual_stack_set
+from meshproof.analysis.policy.sets import address_number, dual_stack_set
+from meshproof.analysis.policy.settings import CALICO_TIERS
 from meshproof.model.cidr import IpAddress
 
 Selectable: TypeAlias = Endpoint | HostEndpoint | NetworkSet

@@ -9,13 +9,18 @@ from collections.abc import Iterator, Mapping
 from itertools import product
 from typing import Any
 
-from meshproof.analysis.policy.calico.composition import policy_selector
-from meshproof.analysis.policy.calico.rules import DEFAULT_TIER, CalicoPolicy, CalicoRule, parse_calico_rule
-from meshproof.analysis.policy.kubernetes.admin_network_policy import precedence, to_cluster_spec
-from meshproof.analysis.policy.kubernetes.support import CALICO_TIERS
+from meshproof.analysis.policy.calico.rules import (
+    DEFAULT_TIER,
+    CalicoPolicy,
+    CalicoRule,
+    parse_calico_rule,
+    policy_selector,
+)
+from meshproof.analysis.policy.kubernetes import precedence, to_cluster_spec
 from meshproof.analysis.policy.model import Direction, Policy
 from meshproof.analysis.policy.selectors.endpoint_labels import KUBERNETES, ORCHESTRATOR
-from meshproof.analysis.policy.selectors.terms import All, Equal, Has, In, Not, NotIn, Selector, conjoin
+from meshproof.analysis.policy.selectors.syntax import All, Equal, Has, In, Not, NotIn, Selector, conjoin
+from meshproof.analysis.policy.settings import CALICO_TIERS
 
 NETWORK_POLICY_ORDER = 1000.0
 _ACTIONS = {"Accept": "Allow", "Deny": "Deny", "Pass": "Pass"}

@@ -1,28 +1,64 @@
-"""Find Calico rules that never match: contradictory, shadowed, or without a matching endpoint."""
+"""Find Calico rules that never match: contradictory, shadowed, or without a matching endpoint.
+
+To find a shadowed rule, the solver proposes a packet that a rule matches. If an earlier rule or the end of a tier stops
+that packet, all packets that it stops are excluded, and the solver proposes another. The rule is shadowed if none
+remains.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import lru_cache
+from itertools import combinations, groupby
+from operator import itemgetter
 
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.evaluation import CalicoEngine
 from meshproof.analysis.policy.calico.rules import (
+    ALL_ICMP,
     ALL_PROTOCOLS,
     PROTOCOL_NUMBERS,
+    CalicoAction,
     CalicoPolicy,
     CalicoRule,
     EntityRule,
     protocol_bit,
     protocol_bits,
 )
-from meshproof.analysis.policy.calico.shadowed_rules import ShadowAnalysis
-from meshproof.analysis.policy.calico.unmatched_selectors import explain_unmatched
 from meshproof.analysis.policy.model import DeadRule, Direction, World
-from meshproof.analysis.policy.selectors.conflict import explain_conflict
-from meshproof.analysis.policy.selectors.satisfiable import satisfiable, satisfiable_by_objects, satisfiable_by_subjects
-from meshproof.analysis.policy.selectors.terms import Selector
-from meshproof.model.formatting import format_list
+from meshproof.analysis.policy.selectors.label_index import OverlapIndex, bit_positions, required_labels
+from meshproof.analysis.policy.selectors.satisfiable import (
+    UndecidedError,
+    of_objects,
+    push_negation,
+    satisfiable,
+    satisfiable_by_objects,
+    satisfiable_by_subjects,
+    solve,
+)
+from meshproof.analysis.policy.selectors.syntax import (
+    And,
+    Contains,
+    EndsWith,
+    Equal,
+    Has,
+    In,
+    LabelTest,
+    Not,
+    NotEqual,
+    NotIn,
+    Or,
+    Selector,
+    StartsWith,
+    Within,
+    conjoin,
+)
+from meshproof.analysis.policy.sets import ALL_PORTS, IntervalSet, PortSet
+from meshproof.model.formatting import format_list, pluralize
 
 _IMPLICIT_LABEL_CONFLICT = "conflicts with the labels that Calico sets automatically"
+
+MAX_SHADOWS = 64
+"""A rule that more rules than this would have to shadow together is assumed to be reachable."""
 
 
 def find_dead_calico_rules(world: World, engine: CalicoEngine | None = None) -> tuple[DeadRule, ...]:
@@ -179,3 +215,222 @@ def _unsatisfiable_reason(selector: Selector) -> str:
 def _protocol_names(protocols: int) -> str:
     names = [name for name in PROTOCOL_NUMBERS if protocols & protocol_bits(name)]
     return "a " if protocols == ALL_PROTOCOLS else f"a {' or '.join(names)} "
+
+
+class ShadowAnalysis:
+    """Finds the shadowed rules of one cluster."""
+
+    def __init__(self, view: ClusterView) -> None:
+        self._view = view
+        self._enforced = [(tier, policy) for tier in view.tiers for policy in tier.policies if not policy.is_staged]
+        self._overlaps = OverlapIndex([required_labels(policy.selector) for _, policy in self._enforced])
+        self._conditions: dict[int, Selector] = {}
+
+    def shadowing_rules(self, policy: CalicoPolicy, rule: CalicoRule) -> tuple[str, ...]:
+        """Return the names of the rules that shadow `rule`, in evaluation order; a single name if one rule suffices.
+
+        The result is empty if the rule may be reachable. IPv6-only rules are not analysed.
+        """
+        earlier = list(self._earlier(policy, rule)) if 4 in rule.families else []
+        packets = self._condition(policy, rule)
+        shadows: dict[int, Selector] = {}
+        try:
+            while earlier and (solution := solve(packets, *shadows.values())):
+                packet = {
+                    **solution.labels,
+                    **{key: str(each.intervals[0][0]) for key, each in solution.numbers.items()},
+                }
+                first = next((index for index, (_, stopped) in enumerate(earlier) if stopped.matches(packet)), None)
+                if first is None or len(shadows) == MAX_SHADOWS:
+                    return ()
+                shadows[first] = Not(earlier[first][1])
+            sole = [index for index in sorted(shadows) if solve(packets, shadows[index]) is None]
+        except UndecidedError:
+            return ()
+        return tuple(dict.fromkeys(earlier[index][0] for index in sole[:1] or sorted(shadows)))
+
+    def _earlier(self, policy: CalicoPolicy, until: CalicoRule) -> Iterator[tuple[str, Selector]]:
+        """Yield the name of each rule and tier end before a rule, and the packets that it keeps from that rule."""
+        candidates = bit_positions(self._overlaps.candidates(required_labels(policy.selector)))
+        for tier, entries in groupby((self._enforced[number] for number in candidates), key=itemgetter(0)):
+            policies = [each for _, each in entries if until.direction in each.types and _same_stage(policy, each)]
+            not_passed: list[Selector] = []
+            for owner, rule in ((each, rule) for each in policies for rule in each.rules[until.direction]):
+                if rule is until:
+                    return
+                if rule.action is CalicoAction.LOG or 4 not in rule.families or rule.ignored or rule.layer_7:
+                    continue
+                if rule.action is CalicoAction.PASS and tier.name != policy.tier:
+                    not_passed.append(Not(self._condition(owner, rule)))
+                else:
+                    matched = self._condition(owner, rule)
+                    yield rule.name, And((matched, *not_passed)) if not_passed else matched
+            if tier.default_deny and policy.is_normal:
+                yield f"tier/{tier.name}/end", And((Or(tuple(map(self._selected, policies))), *not_passed))
+
+    def _selected(self, policy: CalicoPolicy) -> Selector:
+        """Match the selected endpoints by number, or by label if there is no pod inventory."""
+        if self._view.has_pods:
+            return Within("endpoint", _members(self._view.selected(policy)))
+        return _with_prefix("endpoint:", of_objects(policy.selector))
+
+    def _condition(self, policy: CalicoPolicy, rule: CalicoRule) -> Selector:
+        if id(rule) not in self._conditions:
+            self._conditions[id(rule)] = And(
+                (
+                    self._selected(policy),
+                    Within("protocol", _members(rule.protocols)),
+                    Within("icmp", ALL_ICMP if rule.icmp is None else rule.icmp),
+                    _with_prefix("source:", And(tuple(_criteria(rule.source)))),
+                    _with_prefix("destination:", And(tuple(_criteria(rule.destination)))),
+                )
+            )
+        return self._conditions[id(rule)]
+
+
+def _same_stage(policy: CalicoPolicy, other: CalicoPolicy) -> bool:
+    """Return whether `other` is evaluated wherever `policy` is."""
+    stages = {(each.untracked, each.pre_dnat) for each in (policy, other)}
+    return len(stages) == 1 and (other.apply_on_forward or not policy.apply_on_forward)
+
+
+def _criteria(entity: EntityRule) -> Iterator[Selector]:
+    """Yield the conditions on one end of a packet. Their keys have a space, which no label key has."""
+    yield Within("IP address", entity.nets)
+    yield Within("port number", ALL_PORTS)
+    if entity.ports is not None:
+        yield _ports(entity.ports)
+    yield Not(_ports(entity.not_ports))
+    if entity.selector.included is not None:
+        yield And((Has("known resource"), of_objects(entity.selector.included)))
+    # An address can belong to several resources, so these are compared by their text only.
+    if entity.selector.excluded is not None:
+        yield Has(f"not selected by {entity.selector.excluded.canonical}")
+    if entity.service is not None:
+        yield Has(f"backend of {'/'.join(entity.service)}")
+    yield from (Has(f"address of {domain}") for domain in entity.domains)
+
+
+def _ports(ports: PortSet) -> Selector:
+    return Or((Within("port number", ports.numbers), *(Has(f"port {name}") for name in sorted(ports.names))))
+
+
+def _with_prefix(prefix: str, selector: Selector) -> Selector:
+    return selector.map_leaves(
+        lambda leaf: replace(leaf, key=prefix + leaf.key) if isinstance(leaf, LabelTest) else leaf
+    )
+
+
+@lru_cache(maxsize=4096)
+def _members(bits: int) -> IntervalSet:
+    return IntervalSet.of((each, each) for each in bit_positions(bits))
+
+
+def explain_unmatched(view: ClusterView, world: World, selector: Selector, *, subjects: bool) -> str:
+    """Name the missing label, or the remote pods that would match.
+
+    Set `subjects` for a selector of the endpoints that a policy applies to, as opposed to a rule's peers.
+    """
+    remote = view.remote_index.select(selector)
+    pods = pluralize(remote.bit_count(), "pod")
+    if remote and subjects:
+        return f"{pods} in other clusters would match, but a policy applies only to the local cluster"
+    if remote and not world.options.federation:
+        clusters = format_list(sorted({view.remote_pods[number].cluster for number in bit_positions(remote)}))
+        return f"{pods} in {clusters} would match, but remote pods require federation or network sets with these labels"
+    for term in _conjuncts(selector):
+        if not view.index.select(term):
+            return _describe_missing(view, term)
+    return f"no endpoint matches {selector.canonical}"
+
+
+def _conjuncts(selector: Selector) -> Iterator[Selector]:
+    if isinstance(selector, And):
+        for term in selector.terms:
+            yield from _conjuncts(term)
+    elif isinstance(selector, LabelTest | Not):
+        yield selector
+
+
+def _describe_missing(view: ClusterView, term: Selector) -> str:
+    match term:
+        case Has(key):
+            return f"no endpoint has the label {key}"
+        case Equal(key) | In(key):
+            values = view.index.values(key)
+            if not values:
+                return f"no endpoint has the label {key}"
+            return f"no endpoint matches {term.canonical}; found " + format_list(
+                [f'"{each}"' for each in sorted(values)]
+            )
+    return f"no endpoint matches {term.canonical}"
+
+
+def explain_conflict(selector: Selector) -> str:
+    """Describe the smallest contradiction, of up to three terms, in an unsatisfiable selector."""
+    literals = _literals(selector)
+    if literals is None:
+        return f"no label set satisfies {selector.canonical}"
+    for size in (1, 2, 3):
+        for subset in combinations(literals, size):
+            if satisfiable(conjoin(*subset)) is False:
+                return _describe_conflict(subset)
+    return f"no label set satisfies {selector.canonical}"
+
+
+def _literals(selector: Selector) -> list[Selector] | None:
+    """Flatten a conjunction into literals; None if it contains a disjunction."""
+    match push_negation(selector):
+        case And(terms):
+            parts = [_literals(term) for term in terms]
+            return None if None in parts else [literal for part in parts if part for literal in part]
+        case Or():
+            return None
+        case literal:
+            return [literal]
+
+
+def _describe_conflict(literals: tuple[Selector, ...]) -> str:
+    match literals:
+        case (Equal(key, first), Equal(_, second)):
+            return f'the label {key} cannot be both "{first}" and "{second}": a label has one value'
+        case (In(key, _),):
+            return f"the label {key} is compared with an empty set"
+        case (LabelTest(key), *_) | (Not(LabelTest(key)), *_):
+            constraints = [_describe_literal(literal) for literal in literals]
+            return f"the label {key} cannot simultaneously {' and '.join(constraints)}"
+    return f"{conjoin(*literals).canonical} matches nothing"
+
+
+def _describe_literal(literal: Selector) -> str:
+    """Describe a literal as a verb phrase."""
+    match literal:
+        case Equal(_, value) | Not(NotEqual(_, value)):
+            return f'be "{value}"'
+        case NotEqual(_, value) | Not(Equal(_, value)):
+            return f'differ from "{value}"'
+        case In(_, values) | Not(NotIn(_, values)):
+            return f"be one of {_quoted(values)}"
+        case NotIn(_, values) | Not(In(_, values)):
+            return f"be none of {_quoted(values)}"
+        case Has():
+            return "be present"
+        case Not(Has()):
+            return "be absent"
+        case Contains(_, value):
+            return f'contain "{value}"'
+        case Not(Contains(_, value)):
+            return f'not contain "{value}"'
+        case StartsWith(_, value):
+            return f'start with "{value}"'
+        case Not(StartsWith(_, value)):
+            return f'not start with "{value}"'
+        case EndsWith(_, value):
+            return f'end with "{value}"'
+        case Not(EndsWith(_, value)):
+            return f'not end with "{value}"'
+    return literal.canonical
+
+
+def _quoted(values: frozenset[str]) -> str:
+    return format_list([f'"{value}"' for value in sorted(values)]) or "no values"

@@ -1,4 +1,8 @@
-"""Parse Calico NetworkPolicy and GlobalNetworkPolicy objects into match criteria."""
+"""Parse Calico NetworkPolicy and GlobalNetworkPolicy objects into match criteria.
+
+`selector`, `serviceAccounts`, `namespaceSelector` and `notSelector` form one condition on an endpoint or network set. A
+`notSelector` on its own negates the packet match instead, so it also matches IPs that are unknown to Calico.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -6,12 +10,37 @@ from enum import Enum
 from math import inf
 from typing import Any
 
-from meshproof.analysis.policy.calico.composition import EntitySelector, entity_selector, policy_selector
 from meshproof.analysis.policy.model import TIERED_KINDS, Direction, Policy, PolicyKind, Protocol
-from meshproof.analysis.policy.selectors.terms import Selector
-from meshproof.analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, dual_stack_set, ipv4_set, parse_cidr
-from meshproof.analysis.policy.sets.intervals import IntervalSet
-from meshproof.analysis.policy.sets.ports import EVERY_PORT, PortSet, parse_calico_ports
+from meshproof.analysis.policy.selectors.endpoint_labels import (
+    ACCOUNT_PREFIX,
+    NAMESPACE,
+    NAMESPACE_PREFIX,
+    SERVICE_ACCOUNT,
+)
+from meshproof.analysis.policy.selectors.syntax import (
+    All,
+    Comparison,
+    Equal,
+    Global,
+    Has,
+    In,
+    Membership,
+    Not,
+    Selector,
+    conjoin,
+    parse_selector,
+)
+from meshproof.analysis.policy.sets import (
+    ALL_IPV4,
+    ALL_IPV6,
+    EVERY_PORT,
+    IntervalSet,
+    PortSet,
+    dual_stack_set,
+    ipv4_set,
+    parse_calico_ports,
+    parse_cidr,
+)
 
 DEFAULT_TIER = "default"
 PROTOCOL_NUMBERS = {"ICMP": 1, "TCP": 6, "UDP": 17, "ICMPv6": 58, "SCTP": 132, "UDPLite": 136}
@@ -24,6 +53,98 @@ ALL_ICMP = IntervalSet(((0, 65535),))
 _IPV4 = 4
 _IPV6 = 6
 _EMPTY: Mapping[str, Any] = {}
+
+
+@dataclass(frozen=True)
+class EntitySelector:
+    """The combined selectors of a rule's source or destination.
+
+    Attributes:
+        included: must match an endpoint or network set with the packet's IP; None matches any IP.
+        excluded: must match no endpoint or network set with that IP.
+    """
+
+    included: Selector | None = None
+    excluded: Selector | None = None
+
+
+def policy_selector(spec: Mapping[str, Any], namespace: str) -> Selector:
+    """Return the effective selector of a policy; `namespace` is "" for a global policy.
+
+    With a namespaceSelector, `all()` matches only namespaced endpoints; with a serviceAccountSelector, only endpoints
+    that have a service account.
+
+    Raises:
+        SelectorError: a selector is invalid.
+    """
+    base = _parse_field(spec, "selector") or All()
+    terms = [base]
+    if namespace:
+        terms.append(Equal(NAMESPACE, namespace))
+    elif selector := _parse_field(spec, "namespaceSelector"):
+        terms = [_replace_all(each, Has(NAMESPACE)) for each in (base, _prefix_keys(selector, NAMESPACE_PREFIX))]
+    if selector := _parse_field(spec, "serviceAccountSelector"):
+        account = _replace_all(_prefix_keys(selector, ACCOUNT_PREFIX), Has(SERVICE_ACCOUNT))
+        terms = [*(_replace_all(each, Has(SERVICE_ACCOUNT)) for each in terms), account]
+    return conjoin(*terms)
+
+
+def entity_selector(entity: Mapping[str, Any], namespace: str) -> EntitySelector:
+    """Return the effective selectors of a rule's `source` or `destination`; `namespace` is "" for a global policy.
+
+    In a namespaced policy, selectors are scoped to that namespace unless the rule has a namespaceSelector.
+
+    Raises:
+        SelectorError: a selector is invalid.
+    """
+    accounts: Mapping[str, Any] = entity.get("serviceAccounts") or {}
+    terms: list[Selector] = []
+    if names := accounts.get("names"):
+        terms.append(In(SERVICE_ACCOUNT, frozenset(names)))
+    if selector := _parse_field(accounts, "selector"):
+        terms.append(_prefix_keys(selector, ACCOUNT_PREFIX))
+    if selector := _parse_field(entity, "selector"):
+        terms.append(selector)
+    excluded = _parse_field(entity, "notSelector")
+    if selector := _parse_field(entity, "namespaceSelector"):
+        terms.append(_namespace_selector(selector))
+    elif namespace and (terms or excluded):
+        terms.append(Equal(NAMESPACE, namespace))
+    if not terms:
+        return EntitySelector(excluded=excluded)
+    return EntitySelector(conjoin(*terms, Not(excluded)) if excluded else conjoin(*terms))
+
+
+def _parse_field(fields: Mapping[str, Any], name: str) -> Selector | None:
+    text = fields.get(name)
+    return parse_selector(text) if text else None
+
+
+def _namespace_selector(selector: Selector) -> Selector:
+    """Translate a rule's namespaceSelector: `all()` matches namespaced resources, `global()` all others."""
+
+    def rewrite(leaf: Selector) -> Selector:
+        return Not(Has(NAMESPACE)) if isinstance(leaf, Global) else leaf
+
+    return _replace_all(_prefix_keys(selector, NAMESPACE_PREFIX), Has(NAMESPACE)).map_leaves(rewrite)
+
+
+def _replace_all(selector: Selector, replacement: Selector) -> Selector:
+    return selector.map_leaves(lambda leaf: replacement if isinstance(leaf, All) else leaf)
+
+
+def _prefix_keys(selector: Selector, prefix: str) -> Selector:
+    def rewrite(leaf: Selector) -> Selector:
+        match leaf:
+            case Comparison(key, value):
+                return type(leaf)(prefix + key, value)
+            case Membership(key, values):
+                return type(leaf)(prefix + key, values)
+            case Has(key):
+                return Has(prefix + key)
+        return leaf
+
+    return selector.map_leaves(rewrite)
 
 
 class CalicoAction(str, Enum):
@@ -46,10 +167,10 @@ class EntityRule:
         domains: external DNS names (Calico Enterprise). They never match a known endpoint.
     """
 
-    selector: EntitySelector = EntitySelector()  # noqa: RUF009  it is frozen
+    selector: EntitySelector = EntitySelector()
     nets: IntervalSet = ALL_IPV4
     ports: PortSet | None = None
-    not_ports: PortSet = PortSet()  # noqa: RUF009
+    not_ports: PortSet = PortSet()  # noqa: RUF009  it is frozen
     service: tuple[str, str] | None = None
     domains: frozenset[str] = frozenset()
     nets_v6: IntervalSet = ALL_IPV6

@@ -5,8 +5,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from meshproof.analysis.policy.conformance.flows import group_by_peers, observed_flows
-from meshproof.analysis.policy.conformance.intent import intent_of, is_intended
-from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow
+from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, intent_of, is_intended
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model.facts import Enforcement, Policies
 from meshproof.model.formatting import format_list, pluralize

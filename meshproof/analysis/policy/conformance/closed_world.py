@@ -5,8 +5,7 @@ from dataclasses import replace
 from itertools import islice
 
 from meshproof.analysis.policy.conformance.flows import observed_flows
-from meshproof.analysis.policy.conformance.intent import database_pods, intent_of, planned_pod
-from meshproof.analysis.policy.conformance.observed import FlowResult
+from meshproof.analysis.policy.conformance.observed import FlowResult, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, World
 from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, world_of

@@ -4,12 +4,12 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from meshproof.analysis.policy.conformance.connectivity import WorkingPaths
-from meshproof.analysis.policy.conformance.intent import is_intended
 from meshproof.analysis.policy.conformance.observed import (
     FlowResult,
     ObservedFlow,
+    WorkingPaths,
     describe_participant,
+    is_intended,
     resolve_trials,
 )
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor

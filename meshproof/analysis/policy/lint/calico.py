@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping
 from ipaddress import ip_network
 from typing import Any
 
-from meshproof.analysis.policy.field_path import FieldIssue, FieldPath
 from meshproof.analysis.policy.lint.validators import (
     LABEL_SYNTAX,
     check_cidr,
@@ -14,8 +13,8 @@ from meshproof.analysis.policy.lint.validators import (
     is_cidr,
     is_label_value,
 )
-from meshproof.analysis.policy.selectors.parser import SelectorError, parse_selector
-from meshproof.analysis.policy.selectors.terms import (
+from meshproof.analysis.policy.model import FieldIssue, FieldPath
+from meshproof.analysis.policy.selectors.syntax import (
     Equal,
     Global,
     Group,
@@ -24,6 +23,8 @@ from meshproof.analysis.policy.selectors.terms import (
     Not,
     NotEqual,
     Selector,
+    SelectorError,
+    parse_selector,
 )
 
 _ACTIONS = ("Allow", "Deny", "Log", "Pass")

@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from meshproof.analysis.policy.field_path import FieldIssue, FieldPath
 from meshproof.analysis.policy.identity import ENTITIES, NAMESPACE
 from meshproof.analysis.policy.lint.validators import (
     check_cidr,
@@ -12,6 +11,7 @@ from meshproof.analysis.policy.lint.validators import (
     check_label_selector,
     check_port,
 )
+from meshproof.analysis.policy.model import FieldIssue, FieldPath
 
 _PROTOCOLS = ("TCP", "UDP", "SCTP", "ICMP", "ICMPV6", "VRRP", "IGMP", "GRE", "IPIP", "IPV6", "ESP", "AH", "ANY")
 _MAX_PORTS = 40

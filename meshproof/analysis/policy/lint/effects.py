@@ -5,24 +5,23 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 
+from meshproof.analysis.policy import kubernetes
 from meshproof.analysis.policy.additive import AdditiveRule, ParsedSpec, PortMatch, RulePeers
 from meshproof.analysis.policy.calico import rules as calico_rules
 from meshproof.analysis.policy.calico.cluster_view import DEFAULT_TIER_ORDER, TIER_ORDERS, get_tier_settings
-from meshproof.analysis.policy.cilium.rules import parse_cilium_specs
+from meshproof.analysis.policy.cilium import parse_cilium_specs
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED
-from meshproof.analysis.policy.kubernetes import network_policy
-from meshproof.analysis.policy.kubernetes.cluster_network_policy import parse_cluster_policy
+from meshproof.analysis.policy.kubernetes import parse_cluster_policy
 from meshproof.analysis.policy.model import TIERED_KINDS, Direction, Engine, Policy, PolicyKind, Protocol, World
 from meshproof.analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE_PREFIX, ORCHESTRATOR
 from meshproof.analysis.policy.selectors.endpoint_labels import NAMESPACE as CALICO_NAMESPACE
-from meshproof.analysis.policy.selectors.label_index import bit_positions
+from meshproof.analysis.policy.selectors.label_index import OverlapIndex, bit_positions, required_labels
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, find_conflict, matches
 from meshproof.analysis.policy.selectors.label_selector import Selector as LabelSelector
-from meshproof.analysis.policy.selectors.overlaps import OverlapIndex, required_labels
 from meshproof.analysis.policy.selectors.satisfiable import satisfiable
-from meshproof.analysis.policy.selectors.terms import Selector as CalicoSelector
-from meshproof.analysis.policy.selectors.terms import conjoin
+from meshproof.analysis.policy.selectors.syntax import Selector as CalicoSelector
+from meshproof.analysis.policy.selectors.syntax import conjoin
 
 _DNS_POD = {"k8s-app": "kube-dns"}
 _DNS_NAMESPACE = "kube-system"
@@ -149,7 +148,7 @@ def _summarize(policy: Policy, world: World, dead: Collection[tuple[str, str]]) 
     if policy.kind in _CALICO_KINDS:
         yield from _summarize_calico(policy, world, dead)
     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
-        yield _summarize_spec(network_policy.parse_network_policy(policy, name), name, dead)
+        yield _summarize_spec(kubernetes.parse_network_policy(policy, name), name, dead)
     elif policy.kind in TIERED_KINDS and world.engine is not Engine.CILIUM:
         yield _summarize_spec(parse_cluster_policy(policy, name), name, dead)
     elif policy.kind in _CILIUM_KINDS:

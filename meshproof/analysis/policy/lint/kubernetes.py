@@ -1,21 +1,33 @@
-"""Check Kubernetes NetworkPolicy manifests for API validation errors."""
+"""Check manifests of NetworkPolicy and of the tiered Kubernetes kinds for API validation errors."""
 
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from meshproof.analysis.policy.field_path import FieldIssue, FieldPath
+from meshproof.analysis.policy.kubernetes import ADMIN, BASELINE, MAX_PRIORITY, KubernetesEngine
 from meshproof.analysis.policy.lint.validators import (
+    check_cidr,
     check_enum,
     check_ip_block,
     check_label_selector,
     check_policy_types,
     check_port,
 )
+from meshproof.analysis.policy.model import TIERED_KINDS, Engine, FieldIssue, FieldPath, Policy, PolicyKind, World
+from meshproof.analysis.policy.settings import NOT_IN_CILIUM, unsupported_by_calico
 
 _PROTOCOLS = ("TCP", "UDP", "SCTP")
 _PORT_NAME = re.compile(r"(?=.{1,15}$)(?=.*[a-z])[a-z0-9]+(-[a-z0-9]+)*")  # RFC 6335, 5.1
 _PEERS = {"ingress": "from", "egress": "to"}
+
+_KINDS = {
+    "AdminNetworkPolicy": (("Allow", "Deny", "Pass"), 100),
+    "BaselineAdminNetworkPolicy": (("Allow", "Deny"), 100),
+    "ClusterNetworkPolicy": (("Accept", "Deny", "Pass"), 25),
+}
+"""The actions of each kind, and its limit on rules, peers and ports."""
+_ADDRESS_PEERS = {"networks", "nodes", "domainNames"}
+_NAMED_PORTS = {"namedPort", "destinationNamedPort"}
 
 
 def check_policy(spec: Mapping[str, Any]) -> Iterator[FieldIssue]:
@@ -56,3 +68,86 @@ def _check_port(path: FieldPath, port: Mapping[str, Any]) -> Iterator[FieldIssue
             yield FieldIssue((*path, "endPort"), "endPort requires a numeric port")
         elif int(str(end)) < int(str(port["port"])):
             yield FieldIssue((*path, "endPort"), f"endPort {end} is below port {port['port']}")
+
+
+def check_tiered_policy(spec: Mapping[str, Any], kind: str, name: str) -> Iterator[FieldIssue]:
+    """Validate a `spec` whose fields have the right types."""
+    actions, limit = _KINDS[kind]
+    if kind == "BaselineAdminNetworkPolicy" and name != "default":
+        yield FieldIssue(("metadata", "name"), f"a cluster has one {kind}, which must be named default")
+    if kind == "ClusterNetworkPolicy":
+        yield from check_enum(("spec", "tier"), spec["tier"], (ADMIN, BASELINE))
+    if spec.get("priority", 0) not in range(MAX_PRIORITY + 1):
+        yield FieldIssue(("spec", "priority"), f"invalid priority {spec['priority']}: expected 0 to {MAX_PRIORITY}")
+    yield from _check_tiered_peer(("spec", "subject"), spec["subject"])
+    ports = "protocols" if kind == "ClusterNetworkPolicy" else "ports"
+    for direction, peers in (("ingress", "from"), ("egress", "to")):
+        if len(rules := spec.get(direction) or ()) > limit:
+            yield FieldIssue(("spec", direction), f"more than {limit} rules")
+        for index, rule in enumerate(rules):
+            yield from check_enum(("spec", direction, index, "action"), rule["action"], actions)
+            yield from _check_tiered_rule(("spec", direction, index), rule, peers, ports, limit)
+
+
+def check_enforcement(world: World) -> Iterator[tuple[Policy, FieldIssue]]:
+    """Report priority ties, and the kinds and fields that the engine of the other manifests does not implement."""
+    policies = [each for each in world.policies if each.kind in TIERED_KINDS]
+    for policy in policies:
+        if world.engine is Engine.CILIUM and policy.kind is not PolicyKind.CLUSTER_NETWORK_POLICY:
+            yield policy, FieldIssue(("kind",), NOT_IN_CILIUM, "use CiliumClusterwideNetworkPolicy", "unsupported")
+        for path in unsupported_by_calico(policy.specs[0]) if world.engine is Engine.CALICO else ():
+            message = f"Calico does not implement {path[-1]}, so the rule is not enforced as written"
+            yield policy, FieldIssue(("spec", *path), message, "use CIDRs and port numbers", "unsupported")
+    for first, second, _ in KubernetesEngine(world).cluster_policies.ties if policies else ():
+        message = f"policy {first.policy.name} has the same priority and may select the same pods"
+        yield second.policy, FieldIssue(("spec", "priority"), message, "use distinct priorities", "same-priority")
+
+
+def _check_tiered_rule(
+    path: FieldPath, rule: Mapping[str, Any], peers: str, ports: str, limit: int
+) -> Iterator[FieldIssue]:
+    used: set[str] = set()
+    for key, check in ((peers, _check_tiered_peer), (ports, _check_tiered_port)):
+        if rule.get(key) is not None and not 1 <= len(rule[key]) <= limit:
+            yield FieldIssue((*path, key), f"`{key}` must have 1 to {limit} entries")
+        for index, item in enumerate(rule.get(key) or ()):
+            used.update(item)
+            yield from check((*path, key, index), item)
+    if used & _ADDRESS_PEERS and used & _NAMED_PORTS:
+        yield FieldIssue(path, "a named port cannot be combined with networks, nodes or domainNames")
+    if "domainNames" in used and rule["action"] in ("Deny", "Pass"):
+        yield FieldIssue(path, f"a {rule['action']} rule cannot have domainNames")
+
+
+def _check_one_field(path: FieldPath, item: Mapping[str, Any]) -> Iterator[FieldIssue]:
+    fields = [str(key) for key, value in item.items() if value is not None]
+    if len(fields) != 1:
+        yield FieldIssue(path, f"exactly one field must be set, got {', '.join(fields) or 'none'}")
+
+
+def _check_tiered_peer(path: FieldPath, peer: Mapping[str, Any]) -> Iterator[FieldIssue]:
+    yield from _check_one_field(path, peer)
+    for key in ("namespaces", "nodes"):
+        yield from check_label_selector((*path, key), peer.get(key) or {})
+    for key in ("namespaceSelector", "podSelector"):
+        yield from check_label_selector((*path, "pods", key), (peer.get("pods") or {}).get(key) or {})
+    for index, cidr in enumerate(peer.get("networks") or ()):
+        yield from check_cidr((*path, "networks", index), cidr)
+
+
+def _check_tiered_port(path: FieldPath, item: Mapping[str, Any]) -> Iterator[FieldIssue]:
+    yield from _check_one_field(path, item)
+    yield from _check_port_fields(path, item)
+
+
+def _check_port_fields(path: FieldPath, fields: Mapping[str, Any]) -> Iterator[FieldIssue]:
+    """Check the numbers, ranges and protocols of a port in either API version."""
+    for key, value in fields.items():
+        if isinstance(value, Mapping):
+            yield from _check_port_fields((*path, key), value)
+        elif key == "protocol" and value is not None:
+            yield from check_enum((*path, key), value, ("TCP", "UDP", "SCTP"))
+        elif isinstance(value, int):
+            yield from check_port((*path, key), value)
+    if "start" in fields and fields["end"] < fields["start"]:
+        yield FieldIssue(path, f"end {fields['end']} is below start {fields['start']}")

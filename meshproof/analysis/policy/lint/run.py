@@ -1,5 +1,6 @@
 """Run all lint checks on a set of manifests: schema, API validation, dead rules and unintended effects."""
 
+import json
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -7,20 +8,32 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Any
 
+from meshproof.analysis.policy.cilium import parse_cilium_policies
 from meshproof.analysis.policy.decide import dead_rules
-from meshproof.analysis.policy.field_path import FieldIssue, FieldPath, format_field_path
-from meshproof.analysis.policy.identity import CLUSTER
-from meshproof.analysis.policy.lint import calico, cilium, cluster_network_policy, kubernetes
-from meshproof.analysis.policy.lint.cluster_names import expand_cluster_names
+from meshproof.analysis.policy.identity import CLUSTER, Identities
+from meshproof.analysis.policy.lint import calico, cilium, kubernetes
 from meshproof.analysis.policy.lint.effects import UnintendedEffect, find_unintended_effects
 from meshproof.analysis.policy.lint.findings import LintFinding, LintLevel, create_finding
-from meshproof.analysis.policy.lint.hints import suggest_selector
-from meshproof.analysis.policy.lint.inventory import PodInventory
-from meshproof.analysis.policy.lint.manifests import PolicyManifest
+from meshproof.analysis.policy.lint.manifests import PodInventory, PolicyManifest
 from meshproof.analysis.policy.lint.validators import is_dns_subdomain
-from meshproof.analysis.policy.model import TIERED_KINDS, DeadRule, Direction, Engine, Policy, PolicyKind, World
+from meshproof.analysis.policy.model import (
+    TIERED_KINDS,
+    DeadRule,
+    Direction,
+    Engine,
+    FieldIssue,
+    FieldPath,
+    Policy,
+    PolicyKind,
+    World,
+    format_field_path,
+)
 from meshproof.analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, ENFORCED, ApiObject, world_from
 from meshproof.analysis.policy.schema import KINDS, validate_fields
+from meshproof.analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE
+from meshproof.analysis.policy.selectors.label_index import required_labels
+from meshproof.analysis.policy.selectors.label_selector import LabelOperator, equals, find_conflict
+from meshproof.analysis.policy.selectors.syntax import And, Equal, Selector, SelectorError, parse_selector
 from meshproof.model.formatting import format_list
 
 _GROUPS = {version.rpartition("/")[0] for version, _ in KINDS}
@@ -42,6 +55,8 @@ _DIRECTION_PHRASES = {
     (Direction.EGRESS,): ("egress", "open"),
     (Direction.INGRESS, Direction.EGRESS): ("ingress and egress", "accept or open"),
 }
+
+_ENTITY_FIELDS = ("source", "destination")
 
 
 @dataclass(frozen=True)
@@ -137,7 +152,7 @@ def _check_spec(document: Mapping[str, Any], api_object: ApiObject) -> Iterator[
         message = f"invalid name {api_object.name!r}: expected a DNS subdomain of up to 253 characters from a-z 0-9 - ."
         yield FieldIssue(("metadata", "name"), message)
     if api_object.policy_kind in TIERED_KINDS:
-        yield from cluster_network_policy.check_policy(api_object.spec, api_object.kind, api_object.name)
+        yield from kubernetes.check_tiered_policy(api_object.spec, api_object.kind, api_object.name)
     elif api_object.kind == "CiliumCIDRGroup":
         yield from cilium.check_cidr_group(api_object.spec)
     elif api_object.group == CILIUM_GROUP:
@@ -167,7 +182,7 @@ def _check_rules(manifests: list[PolicyManifest], inventory: PodInventory) -> It
             policy = _find_policy(key, policies)
             if each.reason not in _REPORTED_PER_OBJECT and key not in other_cluster_specs:
                 yield _dead_rule_finding(each, policy, by_source[policy.source], titles)
-        for policy, issue in cluster_network_policy.check_enforcement(world):
+        for policy, issue in kubernetes.check_enforcement(world):
             yield _to_finding(by_source[policy.source], issue)
         invalid = {key for key, each in static.items() if each.reason == "invalid"}
         valid = tuple(each for each in world.policies if (each.cluster, each.path) not in invalid)
@@ -293,3 +308,65 @@ def _to_finding(manifest: PolicyManifest, issue: FieldIssue) -> LintFinding:
     line = manifest.line(*issue.path)
     result = create_finding(issue.check, manifest.file, line, manifest.title, issue.message)
     return replace(result, location=format_field_path(issue.path), detail=issue.detail, remedy=issue.remedy)
+
+
+def expand_cluster_names(world: World) -> Iterator[tuple[World, set[tuple[str, str]]]]:
+    """Yield a copy of the world for each cluster name that a selector requires, or the world itself if none does.
+
+    Each comes with the (cluster, path) of the specs that target another cluster and are expected to select nothing.
+    """
+    specs = parse_cilium_policies(world, Identities(world))[0] if world.engine is Engine.CILIUM else ()
+    # Skip the first requirement, which is the implicit local cluster.
+    explicit = {
+        (spec.policy.cluster, spec.path): spec.subject[1:] for spec in specs if not find_conflict(spec.subject[1:])
+    }
+    requirements = (each for subject in explicit.values() for each in subject if each.key == CLUSTER)
+    names = sorted({name for each in requirements if each.operator is LabelOperator.IN for name in each.values})
+    if not names:
+        yield world, set()
+    for name in names:
+        options = replace(world.options, cluster_names={policy.cluster: name for policy in world.policies})
+        other_cluster_specs = {
+            key for key, subject in explicit.items() if find_conflict((equals(CLUSTER, name), *subject))
+        }
+        yield replace(world, options=options), other_cluster_specs
+
+
+def suggest_selector(rule: Mapping[str, Any], namespace: str) -> str:
+    """Suggest `||` for conflicting values or a namespaceSelector for another namespace; "" for other mistakes.
+
+    `rule` is the rule as in the manifest, and `namespace` is "" for a global policy.
+    """
+    for text in _calico_selectors(rule):
+        try:
+            selector = parse_selector(text)
+        except SelectorError:
+            continue
+        others = sorted(required_labels(selector).get(NAMESPACE, frozenset()) - {namespace})
+        if namespace and others:
+            return f"use `namespaceSelector: {NAME} == {json.dumps(others[0])}` to match another namespace"
+        conflicts = _conflicting_values(selector)
+        for key, values in conflicts.items():
+            alternatives = " || ".join(f"{key} == {json.dumps(value)}" for value in values)
+            members = ", ".join(map(json.dumps, values))
+            return f"use `{alternatives}` or `{key} in {{{members}}}`"
+    return ""
+
+
+def _calico_selectors(rule: Mapping[str, Any]) -> Iterator[str]:
+    for entity in _ENTITY_FIELDS:
+        fields = rule.get(entity) or {}
+        yield from (str(fields[key]) for key in ("selector", "namespaceSelector") if fields.get(key))
+
+
+def _conflicting_values(selector: Selector) -> dict[str, list[str]]:
+    """Return the labels that must equal more than one value, with those values."""
+    required: dict[str, list[str]] = {}
+    terms = selector.terms if isinstance(selector, And) else ()
+    for term in terms:
+        if isinstance(term, Equal):
+            required.setdefault(term.key, []).append(term.text)
+        elif isinstance(term, And):
+            for key, values in _conflicting_values(term).items():
+                required.setdefault(key, []).extend(values)
+    return {key: list(dict.fromkeys(values)) for key, values in required.items() if len(set(values)) > 1}

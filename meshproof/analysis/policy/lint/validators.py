@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network
 from typing import Any
 
-from meshproof.analysis.policy.field_path import FieldIssue, FieldPath
+from meshproof.analysis.policy.model import FieldIssue, FieldPath
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator
 
 LABEL_SYNTAX = "at most 63 characters from A-Z a-z 0-9 . _ -, starting and ending with a letter or digit"

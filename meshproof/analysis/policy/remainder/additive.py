@@ -6,9 +6,8 @@ from dataclasses import dataclass
 from meshproof.analysis.policy import identity
 from meshproof.analysis.policy.additive import AdditiveRule, PortMatch, RulePeers
 from meshproof.analysis.policy.calico.rules import CalicoAction
-from meshproof.analysis.policy.cilium.evaluation import CiliumEngine
-from meshproof.analysis.policy.kubernetes.admin_network_policy import ADMIN, BASELINE
-from meshproof.analysis.policy.kubernetes.network_policy import KubernetesEngine
+from meshproof.analysis.policy.cilium import CiliumEngine
+from meshproof.analysis.policy.kubernetes import ADMIN, BASELINE, KubernetesEngine
 from meshproof.analysis.policy.model import Direction, Endpoint, Protocol, World
 from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.flows import (
@@ -24,9 +23,8 @@ from meshproof.analysis.policy.remainder.flows import (
     within,
 )
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, LabelRequirement
-from meshproof.analysis.policy.selectors.terms import Equal, Has, In, Selector
-from meshproof.analysis.policy.sets.cidrs import dual_stack_set
-from meshproof.analysis.policy.sets.intervals import IntervalSet
+from meshproof.analysis.policy.selectors.syntax import Equal, Has, In, Selector
+from meshproof.analysis.policy.sets import IntervalSet, dual_stack_set
 
 _ATTRIBUTES = {
     identity.NAMESPACE: flows.NAMESPACE,

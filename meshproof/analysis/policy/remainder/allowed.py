@@ -4,17 +4,24 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from meshproof.analysis.policy.calico.evaluation import CalicoEngine
-from meshproof.analysis.policy.cilium.evaluation import CiliumEngine
-from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.field_path import format_field_path
-from meshproof.analysis.policy.kubernetes.network_policy import KubernetesEngine
+from meshproof.analysis.policy.cilium import CiliumEngine
+from meshproof.analysis.policy.decide import Evaluator, subject_may_select, unmodelled_fields, unmodelled_policies
+from meshproof.analysis.policy.kubernetes import KubernetesEngine
 from meshproof.analysis.policy.lint import calico, cilium
-from meshproof.analysis.policy.model import TIERED_KINDS, Direction, Endpoint, EndpointKind, Policy, PolicyKind, World
+from meshproof.analysis.policy.model import (
+    TIERED_KINDS,
+    Direction,
+    Endpoint,
+    EndpointKind,
+    Policy,
+    PolicyKind,
+    World,
+    format_field_path,
+)
 from meshproof.analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
 from meshproof.analysis.policy.remainder.calico import calico_chains
 from meshproof.analysis.policy.remainder.flows import RuleChain
 from meshproof.analysis.policy.settings import describe_unknown_settings, why_unenforced
-from meshproof.analysis.policy.unmodelled import subject_may_select, unmodelled_fields, unmodelled_policies
 
 
 def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[RuleChain, ...]:

@@ -26,9 +26,8 @@ from meshproof.analysis.policy.remainder.flows import (
 )
 from meshproof.analysis.policy.selectors import endpoint_labels as labels
 from meshproof.analysis.policy.selectors.label_index import bit_positions
-from meshproof.analysis.policy.selectors.terms import Equal, Has, LabelTest, Selector
-from meshproof.analysis.policy.sets.cidrs import address_number, dual_stack_set
-from meshproof.analysis.policy.sets.ports import PortSet
+from meshproof.analysis.policy.selectors.syntax import Equal, Has, LabelTest, Selector
+from meshproof.analysis.policy.sets import PortSet, address_number, dual_stack_set
 
 _ATTRIBUTES = {
     labels.NAMESPACE: flows.NAMESPACE,

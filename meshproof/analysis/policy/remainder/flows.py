@@ -7,9 +7,8 @@ from dataclasses import dataclass
 from meshproof.analysis.policy.additive import PORT_PROTOCOLS
 from meshproof.analysis.policy.calico.rules import CalicoAction
 from meshproof.analysis.policy.model import Endpoint, Protocol
-from meshproof.analysis.policy.selectors.terms import All, And, Equal, Has, In, Not, Or, Selector, Within, conjoin
-from meshproof.analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, address_number
-from meshproof.analysis.policy.sets.intervals import IntervalSet
+from meshproof.analysis.policy.selectors.syntax import All, And, Equal, Has, In, Not, Or, Selector, Within, conjoin
+from meshproof.analysis.policy.sets import ALL_IPV4, ALL_IPV6, IntervalSet, address_number
 from meshproof.model.cidr import IpAddress
 
 # Numeric attributes. ADDRESS is the peer's; ICMP messages are numbered type * 256 + code.

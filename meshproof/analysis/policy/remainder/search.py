@@ -1,26 +1,57 @@
-"""Find the policy rules that allow undeclared flows, per database pod and direction."""
+"""Find the rules that allow flows which `policy.allow` does not declare, and choose probes that confirm them."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import IPv4Address
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.additive import PORT_PROTOCOLS
+from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labels
 from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.model import Direction, Endpoint, World
+from meshproof.analysis.policy.identity import Identities, same_node
+from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol, World
+from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.allowed import build_chains, describe_rejected, describe_unmodelled
-from meshproof.analysis.policy.remainder.flows import TIE, UNRESOLVED, all_of, allowed_by_rule, none_of, with_labels
-from meshproof.analysis.policy.remainder.intent import intended_flows
-from meshproof.analysis.policy.remainder.peers import PeerClasses
-from meshproof.analysis.policy.remainder.witness import PACKETS, Witness, find_witness
+from meshproof.analysis.policy.remainder.flows import (
+    ADDRESS,
+    PORT,
+    TIE,
+    UNRESOLVED,
+    all_of,
+    allowed_by_rule,
+    among,
+    any_of,
+    none_of,
+    with_labels,
+    with_protocol,
+)
+from meshproof.analysis.policy.remainder.witness import PACKETS, PeerClasses, Witness, find_witness, with_attributes
 from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
-from meshproof.analysis.policy.selectors.terms import Selector
+from meshproof.analysis.policy.selectors.syntax import EndsWith, Equal, Has, In, NotIn, Selector
+from meshproof.analysis.policy.sets import ipv4_set
 from meshproof.analysis.policy.settings import describe_bypasses
 from meshproof.model.cidr import IpAddress
-from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.plan import DATABASE, ExternalFlow, Plan, PolicyPlan, PolicyRole
 
 _UNKNOWNS = {
     UNRESOLVED: "a Service, group or node selector is not resolved",
     TIE: "another policy has the same `order`, and Calico's releases break ties differently",
 }
+
+NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
+"""The customary address of NodeLocal DNSCache."""
+
+_NAMED_PORT = Has(flows.PORT_NAME[PORT])
+"""Named ports of declared peers are evaluated on the pods that exist: a future pod could give a name any number."""
+
+_SENDABLE = all_of(
+    flows.IPV4,
+    among(flows.SOURCE_PORT, [Flow.source_port]),
+    any_of(
+        with_protocol(*PORT_PROTOCOLS), all_of(with_protocol(Protocol.ICMP), among(flows.ICMP, [Flow.icmp_type * 256]))
+    ),
+)
 
 
 @dataclass(frozen=True)
@@ -137,3 +168,124 @@ class _Search:
             replicas += self._peers.classes(keys, pod.cluster)
         if witness := find_witness(inside, replicas, self._ports):
             yield True, inside, witness
+
+
+def intended_flows(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, direction: Direction) -> Selector:
+    """Return the flows permitted for a database pod: `intent.allow`, DNS queries and ingress from its own node."""
+    names = {region.name: Identities(world).cluster_name(region.name) for region in plan.regions}
+    clusters: dict[str, Selector] = {region: Equal(flows.CLUSTER, name) for region, name in names.items()}
+    clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
+    implied = _own_node(world, pod) if direction is Direction.INGRESS else _dns(plan, world, pod.cluster)
+    external = (
+        all_of(any_of(*_external_hosts(flow)), with_protocol(Protocol.TCP), among(PORT, flow.ports))
+        for flow in intent.external
+        if flow.ingress == (direction is Direction.INGRESS)
+    )
+    return any_of(*_declared(intent, clusters, pod.cluster, direction), *external, implied)
+
+
+def _declared(
+    intent: PolicyPlan, clusters: dict[str, Selector], local_region: str, direction: Direction
+) -> Iterator[Selector]:
+    for role in intent.roles:
+        by_ports: dict[frozenset[int], list[Selector]] = {}
+        for region, cluster in clusters.items():
+            peer, local = (role.name, region), (DATABASE, local_region)
+            if ports := intent.ports(peer, local) if direction is Direction.INGRESS else intent.ports(local, peer):
+                by_ports.setdefault(ports, []).append(cluster)
+        for ports, peer_clusters in by_ports.items():
+            yield all_of(
+                _pods(role),
+                flows.ALL_FLOWS if len(peer_clusters) == len(clusters) else any_of(*peer_clusters),
+                any_of(all_of(with_protocol(Protocol.TCP), among(PORT, ports)), _NAMED_PORT),
+            )
+
+
+def _pods(role: PolicyRole) -> Selector:
+    return all_of(
+        with_labels(role.labels),
+        In(flows.NAMESPACE, frozenset(role.namespaces)) if role.namespaces else flows.ALL_FLOWS,
+        Equal(flows.ACCOUNT, role.service_account) if role.service_account else flows.ALL_FLOWS,
+    )
+
+
+def _external_hosts(flow: ExternalFlow) -> Iterator[Selector]:
+    outside = Equal(flows.KIND, flows.WORLD)
+    yield flows.within(ADDRESS, ipv4_set(flow.cidrs))
+    if any(cidr.prefixlen == 0 for cidr in flow.cidrs):  # any host, in either IP family
+        yield outside
+    for name in flow.dns_names:
+        yield all_of(outside, EndsWith(flows.NAME, name[1:]) if name.startswith("*") else Equal(flows.NAME, name))
+
+
+def _own_node(world: World, pod: Endpoint) -> Selector:
+    on_node = (each for each in world.endpoints if each.kind is not EndpointKind.POD and same_node(pod, each))
+    return any_of(Equal(flows.KIND, flows.HOST), among(ADDRESS, (ip for each in on_node for ip in each.addresses)))
+
+
+def _dns(plan: Plan, world: World, cluster: str) -> Selector:
+    region = plan.region(cluster)
+    addresses = region.dns_address, region.node_local_dns or NODE_LOCAL_DNS
+    caches = dns_caches(world, cluster, plan.dns.namespace)
+    on_node = region.node_local_dns or any(pod.kind is EndpointKind.HOST_POD for pod in caches.values())
+    servers = any_of(
+        with_labels(dns_labels(world, cluster, plan.dns.namespace)),
+        *(with_labels({key: value}) for key, value in caches),
+        among(ADDRESS, addresses),
+        Equal(flows.KIND, flows.HOST) if on_node else flows.NO_FLOWS,
+    )
+    return all_of(
+        servers, any_of(all_of(with_protocol(Protocol.UDP, Protocol.TCP), among(PORT, [DNS_PORT])), _NAMED_PORT)
+    )
+
+
+def choose_probe_flow(
+    plan: Plan, world: World, excess: ExcessFlows, test_pod: Endpoint, vantage_points: Sequence[Endpoint]
+) -> Flow | None:
+    """Return a flow of the excess between a test pod and a vantage point, or None if there is none.
+
+    Args:
+        plan: external hosts are contacted only on the port in `plan.egress`.
+        world: contains all these endpoints.
+        excess: the flows to confirm.
+        test_pod: has the database's labels, and must be subject to the same rule as the database pod.
+        vantage_points: pods, nodes and the egress host, in order of preference.
+    """
+    peers, evaluator, keys = PeerClasses(plan, world), Evaluator(world), selector_keys(excess.flows)
+    ingress = excess.direction is Direction.INGRESS
+    for peer in (each for each in vantage_points if each is not test_pod):
+        (usable,) = peers.existing([peer], keys)
+        if peer.kind is not EndpointKind.POD:  # it has no test listener, and only TCP responds without one
+            usable = all_of(usable, with_protocol(Protocol.TCP))
+        if peer.kind is EndpointKind.EXTERNAL:
+            usable = all_of(usable, among(flows.PORT, [plan.egress.port] if plan.egress and not ingress else []))
+        if witness := _sendable(plan, excess, usable):
+            protocol = next(each for each in Protocol if each.number == witness.protocol)
+            port = witness.port if protocol in PORT_PROTOCOLS else 0
+            probed, real = (
+                Flow(peer, pod, protocol, port) if ingress else Flow(pod, peer, protocol, port)
+                for pod in (test_pod, excess.pod)
+            )
+            deciders = {evaluator.decide_direction(each, excess.direction).decider for each in (probed, real)}
+            if len(deciders) == 1 or all(each.startswith("profile/") for each in deciders):
+                return probed
+    return None
+
+
+def labels_to_probe(plan: Plan, world: World, excess: ExcessFlows, namespace: str) -> tuple[str, dict[str, str]] | None:
+    """Return the region and labels that make a new pod (default service account) a peer of the excess, or None."""
+    keys = selector_keys(excess.flows)
+    fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
+    absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]
+    for region in sorted((each.name for each in plan.regions), key=lambda name: name != excess.pod.cluster):
+        new_pod = all_of(with_attributes(fixed, [*fixed, *absent]), PeerClasses(plan, world).hypothetical(region, keys))
+        if (witness := _sendable(plan, excess, new_pod)) and witness.labels():
+            return region, witness.labels()
+    return None
+
+
+def _sendable(plan: Plan, excess: ExcessFlows, peer: Selector) -> Witness | None:
+    with suppress(UndecidedError):
+        ports = (excess.witness.port, *database_of(plan).ports)
+        return find_witness(all_of(peer, _SENDABLE, excess.flows), [flows.ALL_FLOWS], ports)
+    return None

@@ -21,7 +21,7 @@ from meshproof.analysis.policy.selectors.endpoint_labels import (
     ORCHESTRATOR,
     SERVICE_ACCOUNT,
 )
-from meshproof.analysis.policy.selectors.terms import (
+from meshproof.analysis.policy.selectors.syntax import (
     And,
     Comparison,
     Contains,
@@ -38,7 +38,7 @@ from meshproof.analysis.policy.selectors.terms import (
     StartsWith,
     Within,
 )
-from meshproof.analysis.policy.sets.intervals import IntervalSet
+from meshproof.analysis.policy.sets import IntervalSet
 
 MAX_BRANCHES = 4096
 """The limit on DPLL branches per query."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from itertools import chain
 
-from meshproof.analysis.underlay.ports import INTERNAL_PORT_ROLES, PORTS, PortPlan
+from meshproof.analysis.underlay.nodes import INTERNAL_PORT_ROLES, PORTS, PortPlan
 from meshproof.analysis.underlay.security_groups.flow_sets import (
     ANY_DETAIL,
     ANYWHERE,

@@ -8,8 +8,8 @@ from meshproof.model.verdict import Outcome
 from meshproof.suites.control_plane.test_datastore import (
     test_remote_access_is_read_only,
 )
-from meshproof.suites.control_plane.test_global_services import test_global_services_span_clusters
 from meshproof.suites.control_plane.test_health import test_datapaths_match
+from meshproof.suites.control_plane.test_remote_clusters import test_global_services_span_clusters
 from tests.unit.analysis.cilium_world import perfect_cilium
 
 WORLD = perfect_cilium()

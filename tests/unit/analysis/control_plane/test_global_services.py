@@ -7,7 +7,7 @@ import pytest
 from meshproof.analysis.cni_state import ready_remotes
 from meshproof.model.facts import RemoteCluster
 from meshproof.model.verdict import Outcome
-from meshproof.suites.control_plane.test_global_services import test_connections_reach_all_clusters
+from meshproof.suites.control_plane.test_remote_clusters import test_connections_reach_all_clusters
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
 from tests.unit.analysis.world import remove_item
 

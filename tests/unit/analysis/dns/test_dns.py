@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 import pytest
 
 from meshproof.model.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
-from meshproof.model.facts.repetition import Repetition
+from meshproof.model.facts.gap import Repetition
 from meshproof.model.plan import Budgets, DnsPlan
 from meshproof.model.verdict import Outcome
 from meshproof.suites.dns import test_config, test_resolution

@@ -4,11 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.parsers.cockroach import join_variables, locate_stores, parse_start_command
-from meshproof.analysis.parsers.shell import split_commands
+from meshproof.analysis.parsers.cockroach import join_variables, locate_stores, parse_start_command, split_commands
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.verdict import Outcome
-from meshproof.suites.formation.test_join_list import test_join_lists_cover_all_regions
+from meshproof.suites.formation.test_membership import test_join_lists_cover_all_regions
 from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
 

@@ -7,16 +7,10 @@ import pytest
 from meshproof.analysis.formation import placement
 from meshproof.analysis.formation.members import planned_members
 from meshproof.model.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
-from meshproof.model.facts.repetition import Repetition
+from meshproof.model.facts.gap import Repetition
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Outcome
-from meshproof.suites.formation import (
-    test_join_list,
-    test_membership,
-    test_placement,
-    test_scheduling,
-    test_versions,
-)
+from meshproof.suites.formation import test_membership, test_placement, test_pods
 from meshproof.suites.formation.test_client_access import (
     test_every_region_reads_and_writes,
     test_sql_endpoints_are_reachable,
@@ -31,18 +25,18 @@ JUDGES = {
     "DB-FORM-001": lambda plan, db, objects: test_membership.test_all_nodes_are_live(plan, db),
     "DB-FORM-002": lambda plan, db, objects: test_membership.test_all_nodes_belong_to_one_database(plan, db),
     "DB-FORM-003": lambda plan, db, objects: test_membership.test_localities_match_regions(plan, db),
-    "DB-FORM-004": lambda plan, db, objects: test_scheduling.test_all_pods_are_ready_and_healthy(plan, objects, db),
-    "DB-FORM-007": lambda plan, db, objects: test_join_list.test_join_lists_cover_all_regions(plan, objects, db),
+    "DB-FORM-004": lambda plan, db, objects: test_pods.test_all_pods_are_ready_and_healthy(plan, objects, db),
+    "DB-FORM-007": lambda plan, db, objects: test_membership.test_join_lists_cover_all_regions(plan, objects, db),
     "DB-FORM-008": lambda plan, db, objects: test_membership.test_nodes_advertise_fqdn(plan, db),
-    "DB-FORM-009": lambda plan, db, objects: test_versions.test_all_nodes_run_one_version(plan, db, objects),
+    "DB-FORM-009": lambda plan, db, objects: test_pods.test_all_nodes_run_one_version(plan, db, objects),
     "DB-FORM-010": lambda plan, db, objects: test_membership.test_every_node_is_connected_to_every_other(plan, db),
     "DB-FORM-011": lambda plan, db, objects: test_every_region_reads_and_writes(plan, db),
     "DB-FORM-013": lambda plan, db, objects: test_placement.test_no_range_is_under_replicated(db),
     "DB-FORM-014": lambda plan, db, objects: test_placement.test_replicas_are_spread_over_the_regions(plan, db),
-    "DB-FORM-015": lambda plan, db, objects: test_scheduling.test_pods_run_on_separate_nodes(plan, objects),
-    "DB-FORM-017": lambda plan, db, objects: test_scheduling.test_nodes_have_capacity(plan, objects),
+    "DB-FORM-015": lambda plan, db, objects: test_pods.test_pods_run_on_separate_nodes(plan, objects),
+    "DB-FORM-017": lambda plan, db, objects: test_pods.test_nodes_have_capacity(plan, objects),
     "DB-FORM-018": lambda plan, db, objects: test_sql_endpoints_are_reachable(plan, db),
-    "DB-FORM-020": lambda plan, db, objects: test_scheduling.test_disruption_budget_limits_evictions(plan, objects),
+    "DB-FORM-020": lambda plan, db, objects: test_pods.test_disruption_budget_limits_evictions(plan, objects),
     "DB-FORM-022": lambda plan, db, objects: test_membership.test_clock_offsets_are_below_limit(plan, db),
     "NET-MTU-010": lambda plan, db, objects: test_large_rows_cross_between_regions(plan, db),
     "DB-SURV-012": lambda plan, db, objects: placement.check_zone_goals(plan, db),
@@ -269,14 +263,14 @@ def test_unknown_max_offset_is_inconclusive(plan, database):
 
 def test_reports_version_skew(plan, database):
     broken = change(database, "nodes", lambda node: replace(node, version="v23.1.9"), lambda n: n.name == "4")
-    verdict = test_versions.test_all_nodes_run_one_version(plan, broken, workloads(plan))
+    verdict = test_pods.test_all_nodes_run_one_version(plan, broken, workloads(plan))
     assert findings(verdict) == [f"{plan.regions[1].name}/cockroachdb-0: v23.1.9"]
 
 
 def test_reports_tag_without_v_prefix(plan, database, first):
     image = "cockroachdb/cockroach:23.2.5"
     objects = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, image=image), at(first))
-    verdict = test_versions.test_all_nodes_run_one_version(plan, database, objects)
+    verdict = test_pods.test_all_nodes_run_one_version(plan, database, objects)
     assert findings(verdict) == [f"{first}: StatefulSet cockroachdb: {image}"]
     assert "has no tag 23.2.5" in verdict.cause
 
@@ -286,7 +280,7 @@ def test_reports_tag_without_v_prefix(plan, database, first):
 )
 def test_reports_unpinned_or_different_image(plan, database, first, image):
     objects = change(workloads(plan), "pods", lambda pod: replace(pod, image=image), at(first, "cockroachdb-0"))
-    assert findings(test_versions.test_all_nodes_run_one_version(plan, database, objects)) == [
+    assert findings(test_pods.test_all_nodes_run_one_version(plan, database, objects)) == [
         f"{first}/cockroachdb-0: {image}"
     ]
 
@@ -295,7 +289,7 @@ def test_digest_needs_no_tag(plan, database):
     image = "registry.local/db@sha256:" + "0" * 64
     objects = change(workloads(plan), "pods", lambda pod: replace(pod, image=image))
     objects = change(objects, "stateful_sets", lambda sts: replace(sts, image=image))
-    assert test_versions.test_all_nodes_run_one_version(plan, database, objects).outcome is MET
+    assert test_pods.test_all_nodes_run_one_version(plan, database, objects).outcome is MET
 
 
 # --- client access ------------------------------------------------------------------------------------------------
@@ -367,13 +361,13 @@ def test_reports_unready_pod(plan, database, first, status):
         lambda response: replace(response, status=status),
         lambda response: response.path.endswith("ready=1") and at(first, "cockroachdb-2")(response),
     )
-    verdict = test_scheduling.test_all_pods_are_ready_and_healthy(plan, workloads(plan), broken)
+    verdict = test_pods.test_all_pods_are_ready_and_healthy(plan, workloads(plan), broken)
     assert findings(verdict) == [f"{first}/cockroachdb-2: {status or 'no response'}"]
 
 
 def test_unprobed_pod_is_inconclusive(plan, database, first):
     broken = change(database, "health", lambda response: None, at(first, "cockroachdb-2"))
-    assert test_scheduling.test_all_pods_are_ready_and_healthy(plan, workloads(plan), broken).outcome is INCONCLUSIVE
+    assert test_pods.test_all_pods_are_ready_and_healthy(plan, workloads(plan), broken).outcome is INCONCLUSIVE
 
 
 def test_planned_member_count(plan, stand_in):
@@ -402,7 +396,7 @@ def test_a_tenth_node_is_not_blamed_on_start_flags(requirement, node, outcome):
 def test_unready_pod_that_responds_to_other_pods_indicates_a_host_firewall(plan, database, first):
     objects = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, ready=2), at(first))
     objects = change(objects, "pods", lambda pod: replace(pod, ready=False), at(first, "cockroachdb-2"))
-    assert test_scheduling.test_all_pods_are_ready_and_healthy(plan, objects, database).layer is Layer.POLICY
+    assert test_pods.test_all_pods_are_ready_and_healthy(plan, objects, database).layer is Layer.POLICY
     failing = change(database, "health", lambda response: replace(response, status=503), at(first, "cockroachdb-2"))
-    verdict = test_scheduling.test_all_pods_are_ready_and_healthy(plan, objects, failing)
+    verdict = test_pods.test_all_pods_are_ready_and_healthy(plan, objects, failing)
     assert (verdict.outcome, verdict.layer) == (VIOLATED, None)

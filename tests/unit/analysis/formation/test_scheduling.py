@@ -11,7 +11,7 @@ from meshproof.model.facts import (
     NodeCapacity,
 )
 from meshproof.model.verdict import Outcome
-from meshproof.suites.formation.test_scheduling import (
+from meshproof.suites.formation.test_pods import (
     allowed_disruptions,
     test_all_pods_are_ready_and_healthy,
     test_disruption_budget_limits_evictions,

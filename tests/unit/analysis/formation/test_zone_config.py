@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshproof.analysis.formation.zone_config import find_restricting_zone
+from meshproof.analysis.formation.placement import find_restricting_zone
 from meshproof.model.facts import ZoneConfiguration
 
 DEFAULT = """ALTER RANGE default CONFIGURE ZONE USING

@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 
 from meshproof.analysis.history.anomaly import AnomalyKind
 from meshproof.analysis.history.check import check_history
-from meshproof.analysis.history.linearizable import first_nonlinearizable, observed_value
-from meshproof.analysis.history.register import check_register
+from meshproof.analysis.history.register import check_register, first_nonlinearizable, observed_value
 from meshproof.model.facts.operation import Operation, OperationType
 from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, correct_histories
 

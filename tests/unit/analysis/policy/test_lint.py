@@ -11,8 +11,7 @@ from textwrap import dedent
 import pytest
 
 from meshproof.analysis.policy.lint.findings import CHECKS, LintLevel
-from meshproof.analysis.policy.lint.inventory import InventoryError, read_inventory
-from meshproof.analysis.policy.lint.manifests import read_manifests
+from meshproof.analysis.policy.lint.manifests import InventoryError, read_inventory, read_manifests
 from meshproof.analysis.policy.lint.report import COLOURED, as_text
 from meshproof.analysis.policy.lint.run import LintResult, lint
 from meshproof.cli.commands.policy import CLEAN, FINDINGS, USAGE

@@ -12,9 +12,8 @@ from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, E
 from meshproof.analysis.policy.read import ApiObject, world_from
 from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.allowed import build_chains
-from meshproof.analysis.policy.remainder.peers import PeerClasses
-from meshproof.analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
-from meshproof.analysis.policy.remainder.search import compute_remainder
+from meshproof.analysis.policy.remainder.search import choose_probe_flow, compute_remainder, labels_to_probe
+from meshproof.analysis.policy.remainder.witness import PeerClasses
 from meshproof.analysis.policy.selectors.satisfiable import selector_keys, solve
 from tests.unit.analysis.policy import test_additive_properties as union
 from tests.unit.analysis.policy.calico import test_against_reference as calico

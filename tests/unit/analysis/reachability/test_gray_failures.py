@@ -9,7 +9,7 @@ from math import comb
 import pytest
 
 from meshproof.analysis.reachability.localization import localize
-from meshproof.analysis.reachability.node_pairs import affordable_pairs, plan_pairs
+from meshproof.analysis.reachability.performance import affordable_pairs, plan_pairs
 from meshproof.model.facts import (
     Conntrack,
     ConntrackTable,
@@ -32,12 +32,13 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.statistics import binomial_tail, upper_bound
 from meshproof.model.verdict import Outcome
-from meshproof.suites.reachability.test_database_paths import (
+from meshproof.suites.reachability.test_gray_failures import (
+    test_conntrack_outlasts_keepalive,
     test_database_ports_carry_full_size_segments,
+    test_idle_connections_survive,
     test_kernel_selects_route_to_database,
+    test_loss_within_budget,
 )
-from meshproof.suites.reachability.test_idle import test_conntrack_outlasts_keepalive, test_idle_connections_survive
-from meshproof.suites.reachability.test_loss import test_loss_within_budget
 from meshproof.suites.reachability.test_performance import (
     test_jitter_within_budget,
     test_latency_within_budget_and_like_peers,

@@ -7,9 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from meshproof.analysis.survival.availability import format_errors
-from meshproof.analysis.survival.downtime import downtime_rows
-from meshproof.analysis.survival.recovery import check_durability
+from meshproof.analysis.survival.availability import downtime_rows, format_errors
+from meshproof.analysis.survival.outages import check_durability
 from meshproof.model.facts import Gap
 from meshproof.model.facts.database import Placement, Replica, SurvivalGoal
 from meshproof.model.facts.operation import OperationResult, OperationType
@@ -26,13 +25,14 @@ from meshproof.suites.survival.test_failover import (
     test_failover_after_partition,
     test_failover_after_pod_loss,
     test_failover_from_primary_region,
+    test_graceful_shutdown,
+    test_regions_rejoin_automatically,
 )
 from meshproof.suites.survival.test_quorum import (
     test_isolated_region_accepts_no_writes,
     test_quorum_loss_stops_writes_without_data_loss,
     test_recovery_from_pod_loss_in_every_region,
 )
-from meshproof.suites.survival.test_recovery import test_graceful_shutdown, test_regions_rejoin_automatically
 from tests.unit.analysis.survival.outage_samples import (
     DATABASE,
     EFFECTIVE,

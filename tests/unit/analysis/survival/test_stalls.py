@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshproof.analysis.survival.stalls import longest_idle, longest_stall
+from meshproof.analysis.survival.availability import longest_idle, longest_stall
 from meshproof.model.facts.operation import Operation, OperationResult, OperationType
 
 

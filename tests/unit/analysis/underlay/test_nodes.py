@@ -6,8 +6,14 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.underlay.nodes import PeeringLoss, PeeringPhase, RegionPing
-from meshproof.analysis.underlay.ports import CONTROL_PLANE, TYPHA_LABEL, plan_port_probes
+from meshproof.analysis.underlay.nodes import (
+    CONTROL_PLANE,
+    TYPHA_LABEL,
+    PeeringLoss,
+    PeeringPhase,
+    RegionPing,
+    plan_port_probes,
+)
 from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
@@ -36,7 +42,7 @@ from meshproof.suites.underlay.test_nodes import (
     test_paths_between_regions_are_private,
     test_required_ports_are_unfiltered,
 )
-from meshproof.suites.underlay.test_peering import check_peering_lost
+from meshproof.suites.underlay.test_vpc import check_peering_lost
 from tests.topologies import vary
 from tests.unit.analysis.world import healthy_world, remove_item, where
 

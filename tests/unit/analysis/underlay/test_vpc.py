@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields, replace
 import pytest
 
 from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
-from meshproof.analysis.underlay.subnets import scope_to_nodes
+from meshproof.analysis.underlay.vpc import scope_to_nodes
 from meshproof.model.facts import CloudRoute, CloudVpc, Gap, Instance, RouteTarget, SecurityRule
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation

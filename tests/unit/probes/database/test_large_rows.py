@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshproof.model.facts import CrossRegionRead
-from meshproof.model.facts.repetition import Repetition
+from meshproof.model.facts.gap import Repetition
 from meshproof.probes.database import large_rows
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.large_rows import ROW_BYTES, probe_large_rows

@@ -9,7 +9,7 @@ from itertools import permutations
 
 import pytest
 
-from meshproof.analysis.survival.recovery import check_durability
+from meshproof.analysis.survival.outages import check_durability
 from meshproof.model.facts import Milestone
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.fleet import OutageMode
@@ -24,13 +24,13 @@ from meshproof.suites.survival.test_failover import (
     test_failover_after_partition,
     test_failover_after_pod_loss,
     test_failover_from_primary_region,
+    test_regions_rejoin_automatically,
 )
 from meshproof.suites.survival.test_quorum import (
     test_isolated_region_accepts_no_writes,
     test_quorum_loss_stops_writes_without_data_loss,
     test_recovery_from_pod_loss_in_every_region,
 )
-from meshproof.suites.survival.test_recovery import test_regions_rejoin_automatically
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, Model, modelled, record, run_series
 from tests.unit.scenarios.survival.virtual_time import Clock
 

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from meshproof.analysis.survival.recovery import check_durability
+from meshproof.analysis.survival.outages import check_durability
 from meshproof.model.facts import COCKROACHDB, Database, Milestone, Outage, ReadinessSample
 from meshproof.model.facts.operation import READS, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode

@@ -6,13 +6,11 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.policy.conformance.intent import is_intended
-from meshproof.analysis.policy.conformance.observed import ObservedFlow
+from meshproof.analysis.policy.conformance.observed import ObservedFlow, is_intended
 from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
 from meshproof.model.plan import CLIENT, AllowedFlow, Cni
 from meshproof.model.verdict import Outcome
-from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
 from meshproof.suites.policy.test_allowed import (
     test_database_pods_reach_dns,
     test_database_pods_reach_peers_and_dependencies,
@@ -27,6 +25,7 @@ from meshproof.suites.policy.test_propagation import (
     test_pods_without_a_role_connect,
     test_policy_applies_to_changed_pods,
 )
+from meshproof.suites.policy.test_rules import test_policies_pass_dry_run
 from tests.topologies import vary
 from tests.unit.analysis.policy.conformance.policy_world import (
     CONSOLE,

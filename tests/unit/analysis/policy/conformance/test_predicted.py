@@ -11,12 +11,15 @@ from meshproof.lab.cilium.isolation import isolation_policy
 from meshproof.model.facts import Admission, Gap, PolicyObject
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Outcome
-from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
-from meshproof.suites.policy.test_coverage import test_every_cluster_has_its_policy
-from meshproof.suites.policy.test_labels import test_database_pods_have_region_label
-from meshproof.suites.policy.test_remote_endpoints import test_remote_endpoints_are_known
-from meshproof.suites.policy.test_rules import test_every_selector_matches_something, test_selectors_are_satisfiable
-from meshproof.suites.policy.test_scopes import (
+from meshproof.suites.policy.test_coverage import (
+    test_database_pods_have_region_label,
+    test_every_cluster_has_its_policy,
+    test_remote_endpoints_are_known,
+)
+from meshproof.suites.policy.test_rules import (
+    test_every_selector_matches_something,
+    test_policies_pass_dry_run,
+    test_selectors_are_satisfiable,
     test_selectors_name_their_cluster_and_namespace,
 )
 from tests.topologies import azure_cilium

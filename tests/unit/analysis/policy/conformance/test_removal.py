@@ -8,7 +8,7 @@ import pytest
 from meshproof.model.facts import PolicyRemoval
 from meshproof.model.plan import CLIENT
 from meshproof.model.verdict import Outcome
-from meshproof.suites.policy.test_removal import check_removal
+from meshproof.suites.policy.test_propagation import check_removal
 from tests.unit.analysis.policy.conformance.policy_world import (
     EAST,
     PARTICIPANTS,

@@ -5,10 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshproof.analysis.policy.selectors.label_index import bit_positions
+from meshproof.analysis.policy.selectors.label_index import OverlapIndex, bit_positions, required_labels
 from meshproof.analysis.policy.selectors.label_selector import parse_label_selector
-from meshproof.analysis.policy.selectors.overlaps import OverlapIndex, required_labels
-from meshproof.analysis.policy.selectors.parser import parse_selector
+from meshproof.analysis.policy.selectors.syntax import parse_selector
 
 TERMS = ['a == "x"', 'a == "y"', 'b in {"x", "y"}', 'b in {"y", "z"}', 'a != "x"', "has(b)", "all()"]
 SELECTORS = st.lists(st.sampled_from(TERMS), min_size=1, max_size=3).map(" && ".join)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshproof.analysis.policy.selectors.parser import SelectorError, parse_selector
-from meshproof.analysis.policy.selectors.terms import Not
+from meshproof.analysis.policy.selectors.syntax import Not, SelectorError, parse_selector
 from tests.unit.analysis.policy.vectors import selector_vectors
 
 REFLECTOR = {"route-reflector": "true", "kubernetes.io/os": "linux", "zone": "us-east-1a"}

@@ -8,9 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshproof.analysis.policy.selectors.parser import parse_selector
 from meshproof.analysis.policy.selectors.satisfiable import satisfiable, satisfiable_by_objects, satisfiable_by_subjects
-from meshproof.analysis.policy.selectors.terms import (
+from meshproof.analysis.policy.selectors.syntax import (
     All,
     And,
     Contains,
@@ -26,6 +25,7 @@ from meshproof.analysis.policy.selectors.terms import (
     Selector,
     StartsWith,
     conjoin,
+    parse_selector,
 )
 from tests.unit.analysis.policy.vectors import relation_vectors, selector_vectors
 

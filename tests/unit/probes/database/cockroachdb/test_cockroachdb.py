@@ -21,7 +21,7 @@ from meshproof.probes.database.cockroachdb import rebalancing
 from meshproof.probes.database.interface import DatabaseError, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.observers.formation import database as observer
-from meshproof.suites.formation import test_membership, test_placement, test_scheduling
+from meshproof.suites.formation import test_membership, test_placement, test_pods
 from meshproof.suites.formation.test_client_access import (
     test_every_region_reads_and_writes,
     test_sql_endpoints_are_reachable,
@@ -46,9 +46,7 @@ JUDGES = {
     "DB-FORM-013": lambda plan, facts: test_placement.test_no_range_is_under_replicated(facts),
     "DB-FORM-014": test_placement.test_replicas_are_spread_over_the_regions,
     "DB-FORM-018": test_sql_endpoints_are_reachable,
-    "DB-FORM-004": lambda plan, facts: test_scheduling.test_all_pods_are_ready_and_healthy(
-        plan, workloads(plan), facts
-    ),
+    "DB-FORM-004": lambda plan, facts: test_pods.test_all_pods_are_ready_and_healthy(plan, workloads(plan), facts),
     "DB-FORM-022": test_membership.test_clock_offsets_are_below_limit,
     "NET-MTU-010": test_large_rows_cross_between_regions,
     "DB-SURV-012": placement.check_zone_goals,

@@ -20,7 +20,7 @@ from meshproof.model.facts import (
     ProbeProtocol,
     QueryPurpose,
 )
-from meshproof.model.facts.repetition import Repetition
+from meshproof.model.facts.gap import Repetition
 from meshproof.probes.observers.dns.resolution import (
     build_queries,
     join_list,

@@ -9,7 +9,7 @@ import dns.message
 import dns.rcode
 import pytest
 
-from meshproof.analysis.reachability.service_samples import check_samples
+from meshproof.analysis.reachability.localization import check_samples
 from meshproof.model.facts import COCKROACHDB, Gap, SampleKind, ServiceSample
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import service_samples

@@ -26,8 +26,8 @@ from meshproof.probes.observers.policy.remote_endpoints import read_network_sets
 from meshproof.probes.observers.policy.spoofing import SPOOFING_DISABLED
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
-from meshproof.suites.policy.test_admission import test_policies_pass_dry_run
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
+from meshproof.suites.policy.test_rules import test_policies_pass_dry_run
 from tests.topologies import vary
 
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.reachability import database
-from meshproof.suites.reachability.test_database_paths import test_kernel_selects_route_to_database
+from meshproof.suites.reachability.test_gray_failures import test_kernel_selects_route_to_database
 from tests.topologies import aws_calico
 
 NODES = {("east", "a"): IPv4Address("10.0.0.2"), ("west", "b"): IPv4Address("10.1.0.2")}

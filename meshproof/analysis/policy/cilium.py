@@ -1,21 +1,30 @@
-"""Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects into additive rules.
+"""Parse Cilium's policy kinds, and evaluate a flow as Cilium does: deny rules, then allow rules, then default deny.
+
+Pods and nodes match by security identity and not by CIDR, unless `policy-cidr-match-mode` includes them.
 
 Cilium implicitly scopes a selector to the policy's namespace (any namespace if clusterwide) and, by default, to the
 local cluster, unless it uses reserved labels. An empty rule matches nothing, and so does an empty list of peers other
 than FQDNs, Services and groups.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
+from meshproof.analysis.policy import kubernetes
 from meshproof.analysis.policy.additive import (
     PORT_PROTOCOLS,
     AdditiveRule,
+    EffectiveRules,
+    InvalidPolicies,
     IpBlock,
     ParsedSpec,
     PortMatch,
+    RuleMatcher,
     RulePeers,
+    SpecIndex,
     parse_port,
+    parse_specs,
 )
 from meshproof.analysis.policy.identity import (
     API_SERVER,
@@ -28,9 +37,22 @@ from meshproof.analysis.policy.identity import (
     RESERVED,
     SPECIAL_ENTITIES,
     WORLD,
+    Identities,
     build_pod_selector,
+    same_node,
 )
-from meshproof.analysis.policy.model import Direction, Policy, PolicyKind, Protocol, Service, World
+from meshproof.analysis.policy.model import (
+    Direction,
+    DirectionDecision,
+    EndpointKind,
+    EngineOptions,
+    Flow,
+    Policy,
+    PolicyKind,
+    Protocol,
+    Service,
+    World,
+)
 from meshproof.analysis.policy.selectors.label_selector import (
     LabelRequirement,
     Selector,
@@ -39,7 +61,10 @@ from meshproof.analysis.policy.selectors.label_selector import (
     matches,
     parse_label_selector,
 )
-from meshproof.analysis.policy.sets.cidrs import parse_cidr
+from meshproof.analysis.policy.sets import parse_cidr
+from meshproof.analysis.policy.settings import why_unenforced
+
+_CILIUM_KINDS = (PolicyKind.CILIUM_NETWORK_POLICY, PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY)
 
 _PEER_PREFIXES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 _UNRESOLVED = ("Nodes", "Groups", "FQDNs")
@@ -78,6 +103,69 @@ _ICMPV6_TYPES = {
     for number, name in enumerate(names.split(), first)
 }
 _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
+
+
+class CiliumEngine:
+    """Evaluates flows under Cilium.
+
+    Host policies (`nodeSelector`) and ClusterNetworkPolicy are not evaluated; `World.unmodelled` lists the latter.
+    """
+
+    def __init__(self, world: World) -> None:
+        identities = Identities(world)
+        self._world = world
+        specs, self.invalid_policies = parse_cilium_policies(world, identities)
+        self.index = SpecIndex(specs, identities)
+
+    def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
+        """Evaluate egress at the source or ingress at the target."""
+        pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
+        options = self._world.options_of(pod.cluster)
+        if pod.kind is not EndpointKind.POD or why_unenforced(self._world, pod):
+            return DirectionDecision(True, "not-policed")
+        if peer is pod:
+            return DirectionDecision(True, "itself")
+        rules = self.index.effective_rules(pod, direction)
+        matcher = RuleMatcher(self.index.identities, options.cidrs_match("pods"), options.cidrs_match("nodes"))
+        if rule := matcher.first_match(rules.deny_rules, flow, direction):
+            return DirectionDecision(False, rule.path)
+        decision = self._evaluate_allow(rules, matcher, options, flow, direction)
+        unresolved = matcher.first_unresolved(
+            rules.deny_rules if decision.allowed else rules.allow_rules, flow, direction
+        )
+        return replace(decision, unresolved=unresolved.path) if unresolved else decision
+
+    def _evaluate_allow(
+        self, rules: EffectiveRules, matcher: RuleMatcher, options: EngineOptions, flow: Flow, direction: Direction
+    ) -> DirectionDecision:
+        """Evaluate a flow that matches no deny rule."""
+        pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
+        if (
+            direction is Direction.INGRESS
+            and peer.kind is not EndpointKind.POD
+            and same_node(pod, peer)
+            and options.allow_localhost != "policy"
+        ):
+            return DirectionDecision(True, "localhost")
+        if not rules.isolated_by and options.enforcement_mode != "always":
+            return DirectionDecision(True, "default-allow")
+        if rule := matcher.first_match(rules.allow_rules, flow, direction):
+            return DirectionDecision(True, rule.path, layer_7=rule.layer_7)
+        return DirectionDecision(False, "default-deny", isolated_by=rules.isolated_by)
+
+
+def parse_cilium_policies(world: World, identities: Identities) -> tuple[tuple[ParsedSpec, ...], InvalidPolicies]:
+    """Parse the policies that Cilium enforces on pods and return (specs, invalid policies)."""
+
+    def parse(policy: Policy) -> Iterable[ParsedSpec]:
+        cluster = identities.cluster_name(policy.cluster)
+        if policy.kind in _CILIUM_KINDS:
+            return parse_cilium_specs(policy, cluster, world)
+        local_peers = world.options_of(policy.cluster).default_local_cluster
+        return (kubernetes.parse_network_policy(policy, cluster, local_peers=local_peers, meshed=True),)
+
+    kinds = (*_CILIUM_KINDS, PolicyKind.KUBERNETES_NETWORK_POLICY)
+    return parse_specs((policy for policy in world.policies if policy.kind in kinds), parse)
 
 
 def parse_cilium_specs(policy: Policy, cluster: str, world: World) -> Iterator[ParsedSpec]:

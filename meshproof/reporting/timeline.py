@@ -16,8 +16,7 @@ from matplotlib.collections import PolyCollection
 from matplotlib.figure import Figure
 from matplotlib.patches import Polygon, Rectangle
 
-from meshproof.analysis.survival.availability import measure_availability
-from meshproof.analysis.survival.downtime import DowntimeRow, downtime_rows
+from meshproof.analysis.survival.availability import DowntimeRow, downtime_rows, measure_availability
 from meshproof.analysis.survival.network import NetworkSignal, network_samples
 from meshproof.model.facts import Milestone, Outage
 from meshproof.model.facts.operation import Operation, OperationResult

@@ -1,1 +1,0 @@
-"""Semantics of CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy."""

@@ -1,1 +1,0 @@
-"""Semantics of the Kubernetes network policy APIs."""

@@ -1,1 +1,0 @@
-"""Set arithmetic on ports and CIDRs."""

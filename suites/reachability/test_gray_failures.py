@@ -1,0 +1,400 @@
+"""Verify paths that work, but badly: packet loss, idle connections and the database's own paths (NET-POD)."""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime
+from functools import partial
+
+from meshproof import NodeRef, PathRef, PodRef, RegionRef, requirement
+from meshproof.analysis.reachability.localization import (
+    Cells,
+    Place,
+    check_samples,
+    count_cells,
+    localize,
+    localize_connections,
+)
+from meshproof.analysis.reachability.performance import (
+    group_by_regions,
+    in_underlay,
+    path_layer,
+    rtt_limits,
+    unanswered,
+)
+from meshproof.model.facts import (
+    Conntrack,
+    DatabasePorts,
+    DatabaseRoutes,
+    HeartbeatSample,
+    IdleConnections,
+    LossSample,
+    NodePair,
+    PacketLoss,
+    PayloadExchange,
+    RouteLookup,
+    RttSample,
+)
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
+from meshproof.model.formatting import format_list, pluralize, qualify_name
+from meshproof.model.layer import Layer
+from meshproof.model.measurements import format_values
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.statistics import upper_bound
+from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
+
+CONFIDENCE = 0.99
+ECMP_PATHS = 16
+
+_Link = frozenset[tuple[str, str]]
+_Localizer = Callable[[Cells, float], list[Place]]
+_KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localizer, str], ...] = (
+    (
+        "TCP segments",
+        lambda each: (each.lost_segments, each.segments),
+        1,
+        localize,
+        "a faulty or saturated link, a policer, or a filter that drops at random",
+    ),
+    (
+        "TCP handshakes",
+        lambda each: (each.delayed, each.delivered),
+        2,
+        localize_connections,
+        "loss on the return path, a full conntrack table, or a limit on new connections",
+    ),
+    (
+        "UDP echoes",
+        lambda each: (each.lost_datagrams, each.datagrams) if each.lost_datagrams < each.datagrams else (0, 0),
+        2,
+        partial(localize, directed=False),
+        "a policer or filter for UDP, which also affects DNS",
+    ),
+)
+"""What was lost, its (losses, trials) in a sample, the packets of a trial, its localization, and the likely cause."""
+
+MAX_TABLE_USE = 0.8
+SOAK_TOLERANCE_S = 1.0
+
+_SLOW_ONCE = ["stalled", "answered", "answered"]
+
+
+@requirement("NET-POD-015")
+def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections) -> Verdict:
+    """Verify that no node, link, direction or ECMP path loses significantly more than the budget (NET-POD-015)."""
+    budget = plan.budgets.loss
+    samples = [sample for sample in loss.samples if sample.delivered and not sample.pair.on_host]
+    flows, stuck, delayed = (Counter[_Link]() for _ in range(3))
+    for sample in samples:
+        flows[_ends(sample.pair)] += sample.flows
+        stuck[_ends(sample.pair)] += len(sample.stuck)
+        delayed[_ends(sample.pair)] += sample.delayed
+    # Random loss delays far more flows than it stops. A bad ECMP path also accounts for the other losses of its link.
+    explained = {link for link, count in stuck.items() if count > max(1, delayed[link])}
+    violations, warnings = _check_heartbeats(idle.heartbeats)
+    hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
+    for place in localize({sample.pair: (_ends(sample.pair) in explained, 1) for sample in samples}, directed=False):
+        links, pairs = set(map(_ends, place.pairs)), set(place.pairs)
+        example = next(sample for sample in samples if sample.pair in pairs and sample.stuck)
+        violations.append(
+            Finding(
+                place.name,
+                "every flow to be delivered",
+                f"{sum(stuck[ends] for ends in links)} of {sum(flows[ends] for ends in links)} flows kept failing, "
+                f"such as from {example.pair.source[1]} port {example.stuck[0]} to {example.pair.target[1]}",
+                "one member of an ECMP group or link aggregation drops its flows",
+                path_layer(in_underlay(place, hosts, 0)),
+            )
+        )
+    interrupted = {pair.regions for pair in _confirmed_blackouts(idle.heartbeats)}
+    explained |= {_ends(each.pair) for each in loss.samples if each.pair.regions in interrupted}
+    for what, count, packets, find_places, cause in _KINDS:
+        cells = count_cells((sample.pair, *count(sample)) for sample in loss.samples)
+        # One-way loss comes first, and also accounts for the round trips of both directions.
+        pods = {pair: cell for pair, cell in _pods(cells).items() if _ends(pair) not in explained}
+        for place in find_places(pods, packets * budget):
+            observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
+            layer = path_layer(in_underlay(place, cells, packets * budget))
+            violations.append(Finding(place.name, f"at most {budget:.2%} in each direction", observed, cause, layer))
+            explained.update(map(_ends, place.pairs))
+    segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
+    delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
+    gaps = gap_findings([*loss.gaps, *(gap for gap in idle.gaps if "heartbeat" in gap.parts)])
+    gaps += unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")
+    # A flow that the kernel moves to another path is only delayed by a dead one.
+    moved = {each.pair: (not each.held and each.delayed > 0, 1) for each in samples}
+    has_outer_port = plan.encapsulation not in (Encapsulation.NONE, Encapsulation.IPIP)
+    gaps += [
+        Finding(place.name, "flows that keep their path", "flows were delayed, and Linux before 5.18 then moves them")
+        for place in localize(moved if has_outer_port else {})
+    ]
+    fewest = min(flows.values(), default=0)
+    figures = []
+    for name, counts in group_by_regions(segments.items()).items():
+        lost, sent = map(sum, zip(*counts, strict=True))
+        figures.append(f"{name}: {lost} of {sent} lost, below {upper_bound(lost, sent, CONFIDENCE):.2%}")
+        if lost > budget * sent and not violations:
+            gaps.append(Finding(name, "a significant result", f"{lost} of {sent} segments lost, close to the budget"))
+    return conclude(
+        expected=f"no node, link, direction or path loses more than {budget:.2%} of the packets between pods",
+        examined=len(segments),
+        what="node pairs",
+        measured=f"at {CONFIDENCE:.0%} confidence, {'; '.join(figures)}; at least {fewest} flows per link, "
+        f"which find one bad path in {ECMP_PATHS} with a probability of {1 - (1 - 1 / ECMP_PATHS) ** fewest:.1%}",
+        violations=violations,
+        gaps=gaps,
+        warnings=warnings,
+    )
+
+
+def _ends(pair: NodePair) -> _Link:
+    return frozenset((pair.source, pair.target))
+
+
+def _pods(cells: Cells) -> Cells:
+    return {pair: cell for pair, cell in cells.items() if not pair.on_host}
+
+
+def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:
+    """Return the pairs with a blackout that the agent at the other end confirms with one of its own."""
+    seen = {each.pair for each in samples if each.blackouts}
+    return {pair for pair in seen if NodePair(pair.target, pair.source) in seen}
+
+
+def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding], list[str]]:
+    """Return (violations, warnings). A blackout that only one end saw is a warning."""
+    answered = {each.pair: each for each in samples if each.answered}
+    confirmed = _confirmed_blackouts(samples)
+    violations = [
+        Finding(
+            place.name,
+            "no blackout during the run",
+            _describe_blackouts(max((answered[pair] for pair in place.pairs), key=lambda each: len(each.blackouts))),
+            "a flapping route or link, a tunnel that is rekeyed, or a filter that is reloaded",
+        )
+        for place in localize({pair: (pair in confirmed, 1) for pair in answered}, directed=False)
+    ]
+    warnings = [
+        f"{qualify_name(pair.source)} -> {qualify_name(pair.target)}: {_describe_blackouts(each)}, seen by one end"
+        for pair, each in answered.items()
+        if each.blackouts and pair not in confirmed
+    ]
+    if silent := len(samples) - len(answered):
+        warnings.append(f"no heartbeat on {pluralize(silent, 'node pair')}: no ICMP echo was answered")
+    return violations, warnings
+
+
+def _describe_blackouts(sample: HeartbeatSample) -> str:
+    longest = max(lost for _, lost in sample.blackouts) * HEARTBEAT_INTERVAL_S
+    first = datetime.fromtimestamp(sample.blackouts[0][0], UTC)
+    return (
+        f"{pluralize(len(sample.blackouts), 'blackout')} of up to {longest:.1f} s in "
+        f"{sample.sent * HEARTBEAT_INTERVAL_S:.0f} s of heartbeat, the first at {first:%H:%M:%S} UTC"
+    )
+
+
+@requirement("NET-POD-020")
+def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
+    """Verify that connections still work after the time for which they were idle (NET-POD-020)."""
+    tested = {each.pair: each for each in idle.samples if each.seconds is not None and (each.survived or each.control)}
+    violations = []
+    for on_host in (True, False):
+        cells = {pair: (not each.survived, 1) for pair, each in tested.items() if pair.on_host == on_host}
+        for place in localize_connections(cells):
+            found = [tested[pair] for pair in place.pairs]
+            violations.append(
+                Finding(
+                    place.name,
+                    "idle connections to stay usable",
+                    f"connections between {'nodes' if on_host else 'pods'} were "
+                    f"{'reset' if all(each.reset for each in found) else 'silently dropped'} after "
+                    f"{min(each.seconds or 0 for each in found):.0f} s idle on {pluralize(len(found), 'node pair')}; "
+                    "new ones work",
+                    "conntrack, a NAT gateway or a stateful firewall expires idle flows",
+                    path_layer(on_host),
+                )
+            )
+    shortest = min((each.seconds or 0 for each in tested.values()), default=0)
+    pods = {each.pair: each.pair in tested for each in idle.samples if not each.pair.on_host}
+    untested = sum(each.pair.on_host and each.pair not in tested for each in idle.samples)
+    gaps = gap_findings(idle.gaps, "idle connections") + unanswered(plan, pods, "no connection could be opened")
+    if tested and plan.soak and shortest < (soak := plan.soak.total_seconds()) - SOAK_TOLERANCE_S:
+        gaps.append(Finding("idle connections", f"to be idle for {soak:.0f} s", f"some were idle for {shortest:.0f} s"))
+    return conclude(
+        expected="a connection that has been idle since the start of the run still works",
+        examined=len(tested),
+        what="pairs of pods or nodes",
+        measured=f"idle for {shortest:.0f} s; longer timeouts are not tested without --soak",
+        violations=violations,
+        gaps=gaps,
+        warnings=[f"no connection could be opened for {untested} pairs of nodes"] if untested else (),
+    )
+
+
+@requirement("NET-POD-021")
+def test_conntrack_outlasts_keepalive(plan: Plan, conntrack: Conntrack) -> Verdict:
+    """Verify that each node tracks an idle connection beyond the keepalive, and has room for more (NET-POD-021)."""
+    keepalive = plan.budgets.keepalive.total_seconds()
+    violations = []
+    for table in conntrack.tables:
+        node = NodeRef(table.region, table.node)
+        if table.timeout <= keepalive:
+            violations.append(
+                Finding(
+                    node,
+                    f"a timeout above the keepalive interval of {keepalive:.0f} s",
+                    f"nf_conntrack_tcp_timeout_established is {table.timeout} s (tcp_loose={table.loose:d})",
+                    "the node forgets an idle connection before its next keepalive, and NAT and policy then drop it",
+                )
+            )
+        if table.limit and table.entries > MAX_TABLE_USE * table.limit:
+            violations.append(
+                Finding(
+                    node,
+                    f"a conntrack table that is at most {MAX_TABLE_USE:.0%} full",
+                    f"{table.entries} of {table.limit} conntrack entries in use",
+                    "a full table drops new connections",
+                )
+            )
+    fullest = max((table.entries / table.limit for table in conntrack.tables if table.limit), default=0)
+    return conclude(
+        expected=f"conntrack keeps idle flows for over {keepalive:.0f} s, and is at most {MAX_TABLE_USE:.0%} full",
+        examined=len(conntrack.tables) + conntrack.untracked,
+        what="nodes",
+        measured=f"{format_values((table.timeout for table in conntrack.tables), 'timeout in s:')}; "
+        f"at most {fullest:.1%} full; {conntrack.untracked} without conntrack",
+        violations=violations,
+        gaps=gap_findings(conntrack.gaps),
+    )
+
+
+@requirement("NET-POD-022", tested_if="the policy intent, if there is one, admits clients to the database")
+def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: DatabasePorts) -> Verdict:
+    """Verify that every node exchanges full-size segments with the database's ports, without loss (NET-POD-022)."""
+    expected = "full-size segments pass between every node and the database's ports, in both directions"
+    if not database_ports.exchanges and not database_ports.gaps:
+        return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
+    violations: list[Finding] = []
+    gaps = gap_findings(database_ports.gaps)
+    for port in sorted({each.port for each in database_ports.exchanges}):
+        violations += _port_violations(plan, port, [each for each in database_ports.exchanges if each.port == port])
+    violations += _delays(plan, database_ports.exchanges)
+    failing, warnings = check_samples(plan, database_ports.samples)
+    violations = violations or failing  # a fault on the path to a pod also shows through the Service
+    answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
+    failures = {
+        (PodRef(each.pair.target[0], each.pod), each.port, each.pair.source[0]): _shortfall(each)
+        for each in database_ports.exchanges
+        if _shortfall(each) and not each.size_dependent
+    }
+    gaps += (
+        Finding(PathRef(RegionRef(source), pod), "a response", f"port {port}: {outcome}")
+        for (pod, port, source), outcome in failures.items()
+    )
+    small = sorted(
+        {e.port for e in database_ports.exchanges if not _shortfall(e) and e.attempts[-1].received < e.attempts[-1].mss}
+    )
+    return conclude(
+        expected=expected,
+        examined=len(answered),
+        what="connections",
+        measured=f"at least {min((each.acked for each in answered), default=0)} bytes sent and "
+        f"{min((each.received for each in answered), default=0)} received; "
+        f"{sum(each.lost for each in answered)} of {sum(each.sent for each in answered)} small segments lost",
+        violations=violations,
+        gaps=gaps,
+        warnings=warnings + [f"the response of port {port} does not fill a segment" for port in small],
+    )
+
+
+def _outcomes(exchange: PayloadExchange) -> list[str]:
+    return [attempt.outcome for attempt in exchange.attempts]
+
+
+def _shortfall(exchange: PayloadExchange) -> str:
+    """Return why the exchange does not show that a full-size segment reaches the port, or ""."""
+    last = exchange.attempts[-1]
+    if _outcomes(exchange) not in (["answered"], _SLOW_ONCE):
+        return last.outcome
+    return "closed before a full-size segment was acknowledged" if last.acked < last.mss else ""
+
+
+def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+    def pods(pairs: Sequence[object]) -> str:
+        chosen = set(pairs)
+        return format_list(sorted({PodRef(e.pair.target[0], e.pod) for e in exchanges if e.pair in chosen}))
+
+    for direction, unacked in (("to", True), ("from", False)):
+        stalls = count_cells(
+            (each.pair, each.size_dependent and each.attempts[2].unacked == unacked, 1) for each in exchanges
+        )
+        for place in localize(stalls):
+            observed = f"full-size segments {direction} port {port} of {pods(place.pairs)} are lost; small ones arrive"
+            cause = "a filter on the packet length, or a path MTU black hole for this port or pod"
+            yield Finding(place.name, "a complete exchange", observed, cause, Layer.MTU)
+    # Another node of the same region is the positive control: policy and firewalls treat the two alike.
+    reached = {(e.pair.source[0], e.pair.target, e.pod) for e in exchanges if e.attempts[0].outcome == "answered"}
+    blocked = count_cells(
+        (each.pair, _outcomes(each) == ["unreachable"], 1)
+        for each in exchanges
+        if (each.pair.source[0], each.pair.target, each.pod) in reached
+    )
+    for place in localize(blocked):
+        observed = f"no connection to port {port} of {pods(place.pairs)}, which other nodes of the region reach"
+        yield Finding(place.name, "a connection", observed, "a filter or route for this port or pod", Layer.POLICY)
+    lost = count_cells((each.pair, attempt.lost, attempt.sent) for each in exchanges for attempt in each.attempts)
+    for place in localize(lost, plan.budgets.loss):
+        observed = f"{place.failures} of {place.trials} segments to port {port} of {pods(place.pairs)} lost"
+        cause = "a policer or filter for this port or pod"
+        yield Finding(place.name, f"at most {plan.budgets.loss:.2%} loss", observed, cause, Layer.POLICY)
+
+
+def _delays(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+    """Compare the lowest RTT of each connection with those to the other pods and ports between the same regions."""
+    timed = [(each, each.attempts[0].rtt_us) for each in exchanges if each.attempts[0].sent]
+    limits = rtt_limits(plan.budgets, (RttSample(each.pair, (rtt,)) for each, rtt in timed))
+    budget = plan.budgets.rtt.total_seconds() * 1e6
+    for port in sorted({each.port for each, _ in timed}):
+        rtts = [(each.pair, rtt) for each, rtt in timed if each.port == port]
+        for place in localize_connections(
+            count_cells((pair, rtt > min(budget, limits[pair.regions]), 1) for pair, rtt in rtts)
+        ):
+            # Only a repeated delay counts: one connection may meet a passing queue.
+            if place.failures > 1:
+                slowest = max(rtt for pair, rtt in rtts if pair in place.pairs) / 1000
+                observed = f"{place.failures} connections to port {port} have an RTT of up to {slowest:.0f} ms"
+                cause = "a queue or detour on the path to this port or pod"
+                yield Finding(place.name, "the RTT of other ports and pods", observed, cause, Layer.POLICY)
+
+
+@requirement("NET-POD-023")
+def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Verdict:
+    """Verify that each node forwards packets for a database pod as it does for its neighbours (NET-POD-023)."""
+    # Where an eBPF data path bypasses the FIB, the kernel may refuse every lookup for a pod's packet.
+    forwarding = {each.pair.source for each in database_routes.lookups if each.origin and not each.discarded}
+    lookups = [each for each in database_routes.lookups if not each.origin or each.pair.source in forwarding]
+    wrong: defaultdict[tuple[str, str], list[RouteLookup]] = defaultdict(list)
+    for each in lookups:
+        if each.discarded or ("dev " in each.reference and each.route != each.reference):
+            wrong[each.pair.source].append(each)
+    violations = []
+    for node, found in wrong.items():
+        first = found[0]
+        targets = format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in found}))
+        violations.append(
+            Finding(
+                PathRef(qualify_name(node), targets),
+                first.reference if "dev " in first.reference else "a route that forwards",
+                f"the route {f'from {first.origin} ' if first.origin else ''}to {first.address} "
+                f"port {format_list(first.ports)} is {first.route}",
+                "a policy routing rule (`ip rule`) or a more specific route overrides the CNI's route",
+            )
+        )
+    return conclude(
+        expected="the kernel of every node selects the CNI's route for each database pod and port",
+        examined=len(lookups),
+        what="route lookups",
+        measured=f"{len({each.pair.source for each in lookups})} nodes, {len({each.address for each in lookups})} pods",
+        violations=violations,
+        gaps=gap_findings(database_routes.gaps),
+    )
