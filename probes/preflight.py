@@ -1,6 +1,10 @@
-"""Collect the roles that a run needs, and verify them in every cluster before it creates anything."""
+"""Collect the roles that a run needs, and verify them in every cluster before it creates anything.
+
+The identities of the clusters and of the run's user, for the header of the reports, are read at the same time.
+"""
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import cache, partial
 from http import HTTPStatus
 
@@ -8,12 +12,10 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.transport import IDLE_CONNECTIONS
-from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.observers.observer import families
-from meshproof.probes.runtime.calico_api import calico_group, calico_namespace, served_groups
-from meshproof.probes.runtime.cilium_api import cilium_namespace
-from meshproof.probes.runtime.errors import MissingPermissions
+from meshproof.probes.runtime.cni_api import calico_group, calico_namespace, cilium_namespace, served_groups
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.namespace import is_owned, read_namespace
 from meshproof.probes.runtime.permissions import (
@@ -34,6 +36,12 @@ from meshproof.probes.runtime.selectors import pod_selectors
 from meshproof.probes.runtime.workloads import client_namespace, client_role
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
+
+_AUTHENTICATION = "authentication.k8s.io/v1"
+
+
+class MissingPermissions(ProbeError):  # noqa: N818
+    """RBAC denies permissions that the probes need. The message lists them."""
 
 
 def roles(fleet: Fleet, region: str, cni_namespace: str | None = None) -> tuple[FeatureRole, ...]:
@@ -206,3 +214,21 @@ def _allowed(cluster: Cluster, rule: RbacRule) -> bool:
                 f"(create selfsubjectaccessreviews.authorization.k8s.io): {error.reason}"
             ) from error
         raise
+
+
+def identify_clusters(mesh: Mesh) -> tuple[ClusterIdentity, ...]:
+    """Return one identity per region. A failed request leaves its value unset."""
+    results = mesh.each_region(_identify)
+    return tuple(each if isinstance(each, ClusterIdentity) else ClusterIdentity(region) for region, each in results)
+
+
+def _identify(cluster: Cluster) -> ClusterIdentity:
+    uid = version = user = None
+    with suppress(ApiError, KeyError):
+        uid = cluster.get("/api/v1/namespaces/kube-system")["metadata"]["uid"]
+    with suppress(ApiError, KeyError):
+        version = cluster.get("/version")["gitVersion"]
+    with suppress(ApiError, KeyError):  # `kubectl auth whoami`: Kubernetes 1.28+, granted by system:basic-user
+        review = {"apiVersion": _AUTHENTICATION, "kind": "SelfSubjectReview"}
+        user = cluster.create(f"/apis/{_AUTHENTICATION}/selfsubjectreviews", review)["status"]["userInfo"]["username"]
+    return ClusterIdentity(cluster.region, cluster.server, uid, version, user)

@@ -1,14 +1,11 @@
 """Wait, once per run, until the database is fully replicated or stops making progress."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable
 from contextlib import closing
 from datetime import timedelta
 from functools import cache
-from typing import TYPE_CHECKING
 
 from filelock import FileLock
 
@@ -16,13 +13,13 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import format_list
 from meshproof.polling import poll
+from meshproof.probes.database import factory
+from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.files import write_json
 from meshproof.storage.run_folder import Run
-
-if TYPE_CHECKING:
-    from meshproof.probes.database.interface import DatabaseAdapter
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.probes.runtime.probe_pods import ProbeSet
 
 REPLICATION_TIMEOUT = timedelta(seconds=60)
 """Time allowed for a database that was started together with its environment."""
@@ -70,14 +67,11 @@ def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], P
     """
     if Capability.DATABASE not in mesh.fleet.capabilities:
         return ""
-    from meshproof.probes.database.factory import open_database
-    from meshproof.probes.database.tunnel import Tunnels
-
     result_file = run.facts / SETTLED
     with FileLock(run.facts / f".{SETTLED}.lock"):
         if not result_file.exists():
             tunnels = Tunnels(mesh, probe_set)
-            with closing(open_database(mesh, probe_set, tunnels)) as database:
+            with closing(factory.open_database(mesh, probe_set, tunnels)) as database:
                 tunnels.start()
                 write_json(result_file, _wait(database, mesh, partitions))
         return str(json.loads(result_file.read_text(encoding="utf-8")))

@@ -1,7 +1,5 @@
 """Gather facts from a live environment: set it up, deploy the probe pods, run the observers and clean up."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -11,16 +9,24 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
+from meshproof.kube.errors import ProbeError
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.polling import poll
+from meshproof.probes import preflight
 from meshproof.probes.observers.observer import families, observe
+from meshproof.probes.observers.policy.pods import uses_every_node
+from meshproof.probes.observers.reachability.idle import open_idle_connections
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.deploy import is_ready
+from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
+from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import Journal, journal_of, run_journal, run_journals
@@ -33,10 +39,6 @@ from meshproof.storage.locks import hold_pod_ip_lock
 from meshproof.storage.run_folder import ENVIRONMENT, Run
 from meshproof.storage.selection import read_selection
 from meshproof.storage.serialization import from_json, to_json
-
-if TYPE_CHECKING:
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.provision.environment.model import Environment
 
 F = TypeVar("F")
 
@@ -79,8 +81,6 @@ class LiveSource:
 
     def open(self, run: Run, progress: Progress) -> Fleet:
         """Set up the environment, and deploy the probe pods while waiting for it to become ready."""
-        from meshproof.probes.runtime.identity import identify_clusters
-
         folder = run.folder / ENVIRONMENT
         folder.mkdir(mode=0o700, exist_ok=True)
         executor = ThreadPoolExecutor(thread_name_prefix="setup")
@@ -101,7 +101,7 @@ class LiveSource:
                 fleet = allow_disruption(fleet, self._disruption)
             fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
-            identities = executor.submit(identify_clusters, self.mesh(run, fleet))
+            identities = executor.submit(preflight.identify_clusters, self.mesh(run, fleet))
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
@@ -159,8 +159,6 @@ class LiveSource:
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Gather one family with its observer."""
-        from meshproof.probes.observers.policy.pods import uses_every_node
-
         probe_set = self.probe_set(run)
         with ExitStack() as locks:
             if family in ("enforcement", "flows") and uses_every_node(probe_set):
@@ -170,8 +168,6 @@ class LiveSource:
     def mesh(self, run: Run, fleet: Fleet) -> Mesh:
         """Return this process's cluster clients."""
         if self._mesh is None:
-            from meshproof.probes.runtime.mesh import Mesh
-
             self._mesh = Mesh(
                 fleet, run.id, lambda: _gathered(run, "networks", CloudNetworks) or self.provider.networks(fleet)
             )
@@ -185,16 +181,10 @@ class LiveSource:
         return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
 
     def _open_idle_connections(self, run: Run, fleet: Fleet) -> None:
-        from meshproof.probes.observers.reachability.idle import open_idle_connections
-
         if Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
             open_idle_connections(self.mesh(run, fleet), self.probe_set(run))
 
     def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
-        from meshproof.kube.errors import ProbeError
-        from meshproof.probes import preflight
-        from meshproof.probes.runtime import deploy
-
         try:
             mesh, ttl = self.mesh(run, fleet), POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
@@ -248,7 +238,6 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
 
 def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
     """Wait until every planned node is Ready or the provider's readiness wait has ended."""
-    from meshproof.probes.runtime.deploy import is_ready
 
     def nodes_ready() -> bool:
         nodes_by_region = mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes"))

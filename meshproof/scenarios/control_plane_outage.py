@@ -1,23 +1,23 @@
 """Stop one cluster's Typha or clustermesh-apiserver, and query the state of Cilium agents."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 from http import HTTPStatus
 from ipaddress import IPv4Network
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from meshproof.analysis.parsers.cilium import parse_ipcache, parse_status
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.plan import Cni
+from meshproof.probes.observers.cilium.api import find_agent, ipcache_lookup_command, query_agent
+from meshproof.probes.preflight import agents_namespace
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import CONTROL_PLANES, TIGERA_OPERATOR
+from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.replicas import deployment_scaled_to_zero
-
-if TYPE_CHECKING:
-    from meshproof.kube.cluster import Cluster
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.probes.runtime.probe_pods import ProbePod
-    from meshproof.scenarios.pod_churn import Condition
+from meshproof.scenarios.pod_churn import Condition
 
 T = TypeVar("T")
 
@@ -38,9 +38,6 @@ class ControlPlaneOutage:
             RequirementInconclusive: the Deployment does not exist.
             OutageError: scaling was rejected or timed out.
         """
-        from meshproof.probes.preflight import agents_namespace
-        from meshproof.probes.runtime.permissions import CONTROL_PLANES, TIGERA_OPERATOR
-
         fleet = self._mesh.fleet
         cluster, name = self._mesh.cluster(region), CONTROL_PLANES[fleet.plan.cni]
         namespace = agents_namespace(cluster, fleet.plan.cni)
@@ -57,9 +54,6 @@ class ControlPlaneOutage:
 
 def in_ipcache(pod: ProbePod) -> Condition:
     """Return a condition: the ipcache on the observer's node contains the pod's address."""
-    from meshproof.analysis.parsers.cilium import parse_ipcache
-    from meshproof.probes.observers.cilium.api import ipcache_lookup_command
-
     address = pod.address
     assert address is not None, "a ready probe pod has an address"
 
@@ -73,7 +67,6 @@ def in_ipcache(pod: ProbePod) -> Condition:
 
 def connected_to(clusters: Collection[str]) -> Condition:
     """Return a condition: the agent on the observer's node reports all `clusters` as connected and ready."""
-    from meshproof.analysis.parsers.cilium import parse_status
 
     def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
         status = _query_agent(cluster, observer, '"$cilium" status -o json', parse_status)
@@ -85,6 +78,4 @@ def connected_to(clusters: Collection[str]) -> Condition:
 
 
 def _query_agent(cluster: Cluster, observer: ProbePod, command: str, parse: Callable[[str], T]) -> T:
-    from meshproof.probes.observers.cilium.api import find_agent, query_agent
-
     return query_agent(cluster, find_agent(cluster, observer.node), {"output": command})["output"].read(parse)

@@ -1,26 +1,27 @@
 """Stop or restart CoreDNS and recreate database pods through the Kubernetes API, while probing DNS resolution."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from datetime import timedelta
 from ipaddress import IPv4Address
-from typing import TYPE_CHECKING
 
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, shared_zone
 from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import is_member
+from meshproof.kube.errors import DeadlineExceeded, PodGone
 from meshproof.model.facts import DnsResponse, QueryPurpose
+from meshproof.model.plan import RegionPlan
 from meshproof.polling import poll
+from meshproof.probes.observers.dns.discovery import find_cluster_dns
+from meshproof.probes.observers.dns.resolution import DnsQuery, send_queries
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.replicas import deployment_scaled_to_zero
-
-if TYPE_CHECKING:
-    from meshproof.kube.cluster import Cluster, KubeObject
-    from meshproof.model.plan import RegionPlan
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.probes.runtime.probe_pods import ProbePod
-    from meshproof.scenarios.pod_churn import Condition
+from meshproof.scenarios.pod_churn import Condition
 
 RECREATE_TIMEOUT = timedelta(seconds=120)
 RESOLVER_TIMEOUT = timedelta(seconds=5)
@@ -52,8 +53,6 @@ class DnsOutage:
         return [name for name in names if not name.startswith(f"{dns.namespace}/{dns.deployment}-")]
 
     def _servers(self, region: str) -> tuple[KubeObject, ...]:
-        from meshproof.probes.observers.dns.discovery import find_cluster_dns
-
         return find_cluster_dns(self._mesh.cluster(region), self._mesh.fleet.plan.region(region).dns_address).pods
 
     def settle(self, observers: Sequence[ProbePod], condition: Condition, within: timedelta) -> None:
@@ -75,7 +74,7 @@ class DnsOutage:
         old = {pod["metadata"]["uid"] for pod in deleted}
 
         def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
-            serving = [pod for pod in self._servers(region) if _ready(pod) and pod["metadata"]["uid"] not in old]
+            serving = [pod for pod in self._servers(region) if _is_serving(pod) and pod["metadata"]["uid"] not in old]
             return len(serving) >= len(before), f"{len(serving)} of {len(before)} DNS servers are ready"
 
         return condition
@@ -89,9 +88,6 @@ class DnsOutage:
         Raises:
             ProbeError: the pod does not exist, an API request failed, or the replacement timed out.
         """
-        from meshproof.kube.errors import DeadlineExceeded, PodGone
-        from meshproof.probes.runtime.deploy import ipv4_of
-
         before = self._members(region)
         name, old = self._last_record(region, before)
         if old is None:
@@ -118,14 +114,10 @@ class DnsOutage:
         )
 
     def _last_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
-        from meshproof.probes.runtime.deploy import ipv4_of
-
         name, address = (pods[-1]["metadata"]["name"], ipv4_of(pods[-1])) if pods else ("*", None)
         return database_of(self._mesh.fleet.plan).pod_fqdn(region, name), address
 
     def _members(self, region: str) -> list[KubeObject]:
-        from meshproof.kube.database import is_member
-
         database = database_of(self._mesh.fleet.plan)
         pods = self._mesh.cluster(region).items(
             "/api/v1/pods", fieldSelector=f"metadata.namespace={database.namespace(region)}"
@@ -173,9 +165,6 @@ class DnsOutage:
         *,
         timeout: timedelta = timedelta(0),
     ) -> Condition:
-        from meshproof.probes.observers.dns.resolution import DnsQuery, send_queries
-        from meshproof.probes.observers.dns.service import DNS_PORT
-
         plan = self._mesh.fleet.plan
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
@@ -200,7 +189,5 @@ class DnsOutage:
         return condition
 
 
-def _ready(pod: KubeObject) -> bool:
-    from meshproof.probes.runtime.deploy import is_ready
-
+def _is_serving(pod: KubeObject) -> bool:
     return is_ready(pod) and not pod["metadata"].get("deletionTimestamp")

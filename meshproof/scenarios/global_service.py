@@ -1,25 +1,24 @@
 """Create a global (Cilium) or federated (Calico) Service and observe changes to its backends."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
+from meshproof.kube.cluster import Cluster
 from meshproof.model.formatting import pluralize
-
-if TYPE_CHECKING:
-    from meshproof.kube.cluster import Cluster
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
-    from meshproof.scenarios.pod_churn import Condition, PodChurn
+from meshproof.probes.observers.cni import GLOBAL_SERVICE_KINDS
+from meshproof.probes.observers.control_plane.global_service import (
+    GlobalTestService,
+    connection_errors,
+    create_global_service,
+    delete_global_service,
+)
+from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.scenarios.pod_churn import Condition, PodChurn
 
 
 class GlobalServiceScenario:
     """A Service with the same name in every cluster, backed by probe pods."""
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet, churn: PodChurn) -> None:
-        from meshproof.probes.observers.cni import GLOBAL_SERVICE_KINDS
-        from meshproof.probes.observers.control_plane.global_service import GlobalTestService
-
         self._mesh = mesh
         self._probe_set = probe_set
         self._churn = churn
@@ -30,8 +29,6 @@ class GlobalServiceScenario:
 
         Return whether this succeeded in every cluster. Failures are recorded as gaps.
         """
-        from meshproof.probes.observers.control_plane.global_service import create_global_service
-
         run_labels = {region: self._churn.run}
         self._service = create_global_service(self._mesh, self._probe_set, self._service.kind, run_labels)
         for gap in self._service.gaps:
@@ -49,9 +46,6 @@ class GlobalServiceScenario:
 
     def loses_connections(self, pod: ProbePod) -> Condition:
         """Return a condition: a connection fails in a batch large enough to hit `pod` if it is still a backend."""
-        from meshproof.probes.observers.control_plane.global_service import connection_errors
-        from meshproof.probes.runtime.agent_client import run_operation
-
         backends = (*self._churn.probe_pods(on_host=False, outside=pod.region), pod)
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
@@ -64,6 +58,4 @@ class GlobalServiceScenario:
 
     def close(self) -> None:
         """Delete the Service from every cluster."""
-        from meshproof.probes.observers.control_plane.global_service import delete_global_service
-
         delete_global_service(self._mesh, self._service)

@@ -1,17 +1,16 @@
 """Simulate a node drain that affects only probe pods: cordon the node and schedule replacements."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from meshproof.probes.preflight import denied_permissions
+from meshproof.probes.runtime.deploy import pod_path
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.permissions import drain_rules
+from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.cordon import node_cordoned
-
-if TYPE_CHECKING:
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.probes.runtime.probe_pods import ProbePod
-    from meshproof.scenarios.pod_churn import PodChurn
+from meshproof.scenarios.pod_churn import PodChurn
 
 BUILTIN_TAINT_PREFIX = "node.kubernetes.io/"
 """The prefix of the taints that Kubernetes manages, including the taint of a cordoned node."""
@@ -26,9 +25,6 @@ class NodeDrain:
 
     def is_allowed(self, pod: ProbePod) -> bool:
         """Return whether RBAC permits draining the pod's node. Missing permissions are recorded as gaps."""
-        from meshproof.probes.preflight import denied_permissions
-        from meshproof.probes.runtime.permissions import drain_rules
-
         missing = denied_permissions(self._mesh.cluster(pod.region), drain_rules(pod.namespace, pod.node))
         for rule in missing:
             reason = f"no permission to {rule}, needed {rule.purpose}; see `meshproof rbac --disruption`"
@@ -45,8 +41,6 @@ class NodeDrain:
         Raises:
             ProbeError: the pod did not become ready.
         """
-        from meshproof.probes.runtime.deploy import pod_path
-
         cluster = self._mesh.cluster(region)
         taints = {taint["key"] for item in cluster.items("/api/v1/nodes") for taint in item["spec"].get("taints") or ()}
         # By default a probe pod tolerates every taint, so it would ignore the cordon.

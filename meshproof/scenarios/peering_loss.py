@@ -1,22 +1,19 @@
 """Remove and restore the VPC peering between two regions while pinging between nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from meshproof.analysis.underlay.nodes import PeeringLoss, PeeringPhase, RegionPing
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome
-from meshproof.model.fleet import VantageKind
+from meshproof.model.fleet import VantageKind, VantagePoint
 from meshproof.polling import poll
-
-if TYPE_CHECKING:
-    from meshproof.kube.cluster import Cluster
-    from meshproof.model.fleet import VantagePoint
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.agent_client import column, run_operation
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.vantage_point import find_vantage_point, run
 
 PING_TIMEOUT_S = 1.0
 TRIES = 2
@@ -78,9 +75,6 @@ class PeeringOutage:
                 self._run_ip(router, "route", "replace", *spec.split())
 
     def _router(self, region: str) -> VantagePoint:
-        from meshproof.kube.errors import ProbeError
-        from meshproof.probes.runtime.vantage_point import find_vantage_point
-
         router = find_vantage_point(self._mesh.fleet, VantageKind.ROUTER, region)
         if router is None:
             raise ProbeError(f"{region}: its router cannot be reached")
@@ -88,9 +82,6 @@ class PeeringOutage:
 
     @staticmethod
     def _run_ip(router: VantagePoint, *args: str) -> str:
-        from meshproof.kube.errors import ProbeError
-        from meshproof.probes.runtime.vantage_point import run
-
         result = run(router, ["ip", *args], within=COMMAND_TIMEOUT)
         if result.exit_code:
             stderr = result.stderr.decode("utf-8", "replace").strip()
@@ -107,8 +98,6 @@ class PeeringOutage:
 
     def _ping(self, probes: dict[str, ProbePod]) -> list[tuple[str, str, ProbeOutcome, str]]:
         """Ping between all regions concurrently; return (source region, target region, outcome, detail)."""
-        from meshproof.kube.errors import ProbeError
-        from meshproof.probes.runtime.agent_client import column, run_operation
 
         def ping(cluster: Cluster, source: ProbePod) -> list[tuple[ProbeOutcome, str]]:
             targets = [[str(target.address), 0, target.identity] for target in others(source)]

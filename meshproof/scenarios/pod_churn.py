@@ -1,7 +1,5 @@
 """Create and delete probe pods, and measure how quickly other nodes converge on each change."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import threading
@@ -13,7 +11,7 @@ from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from itertools import count
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.routing.convergence import (
     ConvergenceHistory,
@@ -22,20 +20,29 @@ from meshproof.analysis.routing.convergence import (
     TimelineEntry,
     build_timeline,
 )
-from meshproof.kube.labels import churn_prefix
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import DeadlineExceeded, PodGone
+from meshproof.kube.labels import RUN, churn_prefix
+from meshproof.kube.pods import explained_refusal
 from meshproof.model.facts import Addressing, Gap
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import BgpTopology, Cni
 from meshproof.polling import poll
+from meshproof.probes.observers.calico.routing import unsynchronized_peers
+from meshproof.probes.observers.cilium.api import cilium_pods
+from meshproof.probes.observers.cilium.federation import unsynced_clusters
+from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
+from meshproof.probes.observers.observer import observe
+from meshproof.probes.observers.routing.kernel import routed_prefixes
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.agent_client import column, run_operation
+from meshproof.probes.runtime.cni_api import calico_node_pods
+from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.storage.evidence import Evidence
 
-if TYPE_CHECKING:
-    from meshproof.kube.cluster import Cluster
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.storage.evidence import Evidence
-
-Condition: TypeAlias = Callable[["Cluster", ProbePod], tuple[bool, str]]
+Condition: TypeAlias = Callable[[Cluster, ProbePod], tuple[bool, str]]
 """Evaluated at an observer pod; returns (holds, detail) or raises ProbeError."""
 
 Invariant: TypeAlias = tuple[str, Sequence[ProbePod], Condition]
@@ -116,9 +123,6 @@ class PodChurn:
         Raises:
             ProbeError: the pod did not become ready.
         """
-        from meshproof.kube.pods import explained_refusal
-        from meshproof.probes.runtime import deploy
-
         self._created = True
         name = deploy.pod_name(self.run, node, f"c{next(self._numbers)}")
         pod = ProbePod(region, node, self._probe_set.namespace, name, on_host=False)
@@ -137,9 +141,6 @@ class PodChurn:
         Raises:
             ProbeError: an API request failed or the deletion timed out.
         """
-        from meshproof.kube.errors import DeadlineExceeded
-        from meshproof.probes.runtime.deploy import RUN
-
         cluster = self._mesh.cluster(pod.region)
         path = f"/api/v1/namespaces/{pod.namespace}/pods"
         if evicted:
@@ -287,8 +288,6 @@ class PodChurn:
 
     def addressing(self) -> Addressing:
         """Read the current IP pools and IPAM blocks."""
-        from meshproof.probes.observers.observer import observe
-
         addressing: Addressing = observe("addressing", self._mesh, self._probe_set)
         return addressing
 
@@ -309,10 +308,6 @@ class PodChurn:
         Raises:
             ProbeError: the node has no agent, an API request failed, or the replacement timed out.
         """
-        from meshproof.kube.errors import DeadlineExceeded, PodGone
-        from meshproof.probes.observers.cilium.api import cilium_pods
-        from meshproof.probes.runtime.calico_api import calico_node_pods
-
         cluster, list_agents = self._mesh.cluster(region), self._for_cni(calico_node_pods, cilium_pods)
 
         def agents() -> dict[str, str]:
@@ -349,9 +344,6 @@ class PodChurn:
 
     def has_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
         """Return a condition: the FIB or tunnel map of the observer's node has an exact match for every prefix."""
-        from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
-        from meshproof.probes.observers.routing.kernel import routed_prefixes
-
         forwarded = self._for_cni(routed_prefixes, tunnelled_prefixes)
         plan = self._mesh.fleet.plan
 
@@ -370,9 +362,6 @@ class PodChurn:
 
         The FIB cannot show this, because it retains stale routes during a graceful restart.
         """
-        from meshproof.probes.observers.calico.routing import unsynchronized_peers
-        from meshproof.probes.observers.cilium.federation import unsynced_clusters
-
         if self._mesh.fleet.plan.bgp is BgpTopology.NONE:
             return lambda _cluster, _observer: (True, "")
         lost = self._for_cni(unsynchronized_peers, unsynced_clusters)
@@ -388,8 +377,6 @@ class PodChurn:
 
     def close(self) -> None:
         """Delete all temporary pods."""
-        from meshproof.probes.runtime import deploy
-
         if self._created:
             deploy.remove(self._mesh, replace(self._probe_set, run=self.run, created_namespaces=()))
 
@@ -408,8 +395,6 @@ def format_timeline(lines: Sequence[TimelineEntry]) -> str:
 
 def _probe(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, tuple[str, str]]:
     """Return {"ping" | "TCP": (outcome, detail)}. Raises ProbeError if the observer's control probe fails."""
-    from meshproof.probes.runtime.agent_client import column, run_operation
-
     address, port, identity = target.control
     batches = [
         {"kind": "icmp", "targets": [[address, 0, identity]], "timeout": PROBE_TIMEOUT_S, "tries": 2},

@@ -54,14 +54,11 @@ class Evidence:
             raise ValueError(f"evidence {name!r}: expected a plain file name ending in {', '.join(MEDIA_TYPES)}")
         self._folder.mkdir(parents=True, exist_ok=True)
         write_files({self._folder / name: content})
-        self._attach(self._folder / name)
+        self.shared(self._folder / name)
 
     def shared(self, path: Path) -> None:
-        """Attach an existing file in the run folder that several checks share."""
-        self._attach(path)
-
-    def _attach(self, target: Path) -> None:
-        record = describe_file(self._run, target)
+        """Attach an existing file in the run folder, which several checks may share."""
+        record = describe_file(self._run, path)
         self.records = [*(earlier for earlier in self.records if earlier.path != record.path), record]
 
 

@@ -70,7 +70,10 @@ class DatabaseAdapter(Protocol):
     """A client of a multi-region database."""
 
     engine: str
-    limits: EngineTimings
+
+    @property
+    def limits(self) -> EngineTimings:
+        """The engine's expected timings."""
 
     def observe(self) -> DatabaseFacts:
         """Collect the fact family "database". Failed queries become gaps; unlisted pods raise ProbeError."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from enum import Enum, auto
 from functools import cache
@@ -18,15 +18,18 @@ from meshproof.model.catalogue import CatalogueError, enum_member
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
-from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
 Facts = TypeVar("Facts", bound="DataclassInstance")
 
+P = TypeVar("P", bound=ProbePod | AgentPod)
+R = TypeVar("R")
 Observer: TypeAlias = Callable[[Mesh, ProbeSet], Any]
 """Collects one fact family, given the cluster clients and the deployed probe pods."""
 
@@ -184,3 +187,14 @@ def merge_parts(
 
 def _only_gap(family: type[Facts], gap: Gap) -> Facts:
     return family(**{f.name: (gap,) if f.name == "gaps" else () for f in fields(family)})
+
+
+def node_results(
+    results: Iterable[tuple[P, R | ProbeError]], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()
+) -> Iterator[tuple[P, R]]:
+    """Yield the results of `Mesh.each` that are no errors. Each error adds a gap for `what` on its pod's node."""
+    for pod, result in results:
+        if isinstance(result, ProbeError):
+            gaps.append(Gap.of_node(pod.region, pod.node, what, result, parts))
+        else:
+            yield pod, result

@@ -1,22 +1,19 @@
 """Run the probe agent in a pod over exec and parse its result. `meshproof.probes.agent` describes the protocol."""
 
-from __future__ import annotations
-
 import json
 import time
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Protocol, TypeAlias
 
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.kube.exec import ExecResult, StdoutHandler
 from meshproof.kube.retries import RequestPolicy
 from meshproof.probes.runtime.agent_bundle import COMMAND, agent_program, framed
-from meshproof.probes.runtime.errors import AgentCrashed
-
-if TYPE_CHECKING:
-    from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.probes.runtime.probe_pods import ProbePod
 
 Operation: TypeAlias = dict[str, Any]
 
@@ -33,6 +30,10 @@ MULTIPLEX_COMMAND = [*COMMAND, "multiplex"]
 """Serves concurrent requests until stdin closes, because an exec and an interpreter cost more than most requests."""
 
 
+class AgentCrashed(ProbeError):  # noqa: N818
+    """The agent could not start, or raised an exception. The message includes the end of its stderr."""
+
+
 class CommandExecutor(Protocol):
     """A cluster or vantage point that runs commands."""
 
@@ -46,28 +47,9 @@ class CommandExecutor(Protocol):
         *,
         within: timedelta,
         stdin: bytes = b"",
-        container: str | None = None,
         on_stdout: StdoutHandler | None = None,
     ) -> ExecResult:
         """Run a command and wait for it to exit."""
-
-
-@runtime_checkable
-class PersistentExecutor(CommandExecutor, Protocol):
-    """An executor that can reuse a running command: a cluster, but not a vantage point."""
-
-    def exec_persistent(
-        self,
-        namespace: str,
-        pod: str,
-        command: list[str],
-        *,
-        preamble: bytes,
-        stdin: bytes,
-        within: timedelta,
-        on_stdout: StdoutHandler | None = None,
-    ) -> ExecResult:
-        """Send `stdin` to the command, first starting it with `preamble` if it is not running."""
 
 
 @dataclass(frozen=True)
@@ -115,7 +97,7 @@ def run_agent(
     options: dict[str, Any] = {"on_stdout": handler} if handler else {}
     # "take_counters" resets what it reads: after a lost response, a retry would report that no packet arrived.
     idempotent = all(operation["op"] != "take_counters" for operation in operations)
-    if isinstance(cluster, PersistentExecutor):
+    if isinstance(cluster, Cluster):  # it can reuse a running command; a vantage point cannot
         execute = partial(
             cluster.exec_persistent, namespace, pod, MULTIPLEX_COMMAND, preamble=agent_program(), stdin=payload
         )
@@ -152,7 +134,18 @@ def run_operation(
     cluster: CommandExecutor, pod: ProbePod, operation: Operation, *, within: timedelta | None = None
 ) -> dict[str, Any]:
     """Return the result of one operation. Raises ProbeError as `run_probe`, or if the operation fails."""
-    result = run_probe(cluster, pod, [operation], within=within).operations[0]
+    return _checked(pod, run_probe(cluster, pod, [operation], within=within))
+
+
+def run_without_control(
+    cluster: CommandExecutor, pod: ProbePod, operation: Operation, *, within: timedelta | None = None
+) -> dict[str, Any]:
+    """Like `run_operation`, for an operation that needs no positive control, or that starts the pod's listeners."""
+    return _checked(pod, run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters))
+
+
+def _checked(pod: ProbePod, run: AgentRun) -> dict[str, Any]:
+    result = run.operations[0]
     if "error" in result:
         raise ProbeError(f"{pod.identity}: {result['error']}")
     return result
@@ -184,3 +177,32 @@ def column(batch: dict[str, Any], name: str) -> list[Any]:
     encoded = batch["columns"][name]
     values, index = encoded["values"], encoded["index"]
     return values * batch["count"] if index is None else [values[position] for position in index]
+
+
+def start_port_listeners(
+    cluster: Cluster,
+    pod: ProbePod,
+    name: str,
+    ports: Mapping[str, Sequence[int]],
+    *,
+    ttl: timedelta,
+) -> tuple[tuple[str, int], ...]:
+    """Listen on `ports`, keyed by "tcp", "udp" or "sctp"; return those that were bound, as in ("TCP", 26257).
+
+    The listeners record the probes that they receive. The agent's daemon is named "POD-NAME" and exits after `ttl`.
+
+    Raises:
+        ProbeError: the agent failed, or none of the requested TCP ports could be bound.
+    """
+    operation: Operation = {
+        "op": "listen_ports",
+        "name": f"{pod.listener_name}-{name}",
+        "identity": pod.identity,
+        "address": str(pod.ip),
+        **{protocol: list(numbers) for protocol, numbers in ports.items()},
+        "lifetime": ttl.total_seconds(),
+    }
+    result = run_without_control(cluster, pod, operation)
+    if ports.get("tcp") and not result["ports"]["tcp"]:
+        raise ProbeError(f"{pod.identity}: no listener could be started: {next(iter(result['failed'].values()), '')}")
+    return tuple((protocol.upper(), port) for protocol in ports for port in result["ports"][protocol])

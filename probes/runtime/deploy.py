@@ -28,7 +28,7 @@ from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import NodeKey
 from meshproof.polling import poll
-from meshproof.probes.runtime.agent_client import Operation, run_agent
+from meshproof.probes.runtime.agent_client import Operation, run_without_control
 from meshproof.probes.runtime.mesh import Mesh, region_pool
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
@@ -454,9 +454,7 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> Prob
         "sink": [SINK_PORT],
         "lifetime": ttl.total_seconds(),
     }
-    result = run_agent(cluster, pod.namespace, pod.name, [operation]).operations[0]
-    if "error" in result:
-        raise ProbeError(f"{pod.identity}: {result['error']}")
+    result = run_without_control(cluster, pod, operation)
     ports = {kind: bound[0] for kind, bound in result["ports"].items()}
     return replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"])
 

@@ -7,9 +7,6 @@ from datetime import timedelta
 from ipaddress import IPv4Address, IPv6Address
 
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.labels import OWNED as OWNED
-from meshproof.kube.labels import ROLE as ROLE
-from meshproof.kube.labels import RUN as RUN
 from meshproof.model.cidr import IpAddress
 from meshproof.model.errors import ObservationError
 from meshproof.model.facts import Gap, ProbeEndpoint

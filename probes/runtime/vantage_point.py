@@ -153,7 +153,6 @@ class _VantagePointExecutor:
         *,
         within: timedelta,
         stdin: bytes = b"",
-        container: str | None = None,
         on_stdout: StdoutHandler | None = None,
     ) -> ExecResult:
         """Run the command. Output is not streamed, so `on_stdout` is ignored and the "clock" operation cannot work."""

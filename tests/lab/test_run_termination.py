@@ -22,7 +22,7 @@ from meshproof.lab.launcher import launch
 
 patch("meshproof.provision.providers.lab.launch", functools.partial(launch, until=InstallStage.NODES)).start()
 patch("meshproof.gathering.live.LiveSource._deploy_probes").start()
-patch("meshproof.probes.runtime.identity.identify_clusters", return_value=()).start()
+patch("meshproof.probes.preflight.identify_clusters", return_value=()).start()
 patch("meshproof.gathering.live.LiveSource.observe", lambda *_: cancelled.wait()).start()
 patch("meshproof.gathering.live.LiveSource.cancel", lambda _: cancelled.set()).start()
 cancelled = threading.Event()

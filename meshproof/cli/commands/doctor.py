@@ -22,7 +22,6 @@ from meshproof.model.formatting import format_list
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
-from meshproof.probes.runtime.identity import identify_clusters
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.provision import provider
 from meshproof.provision.environment.file import load_environment
@@ -101,7 +100,7 @@ def _examine(mesh: Mesh, file: str) -> dict[str, list[Diagnostic]]:
         ]
         if each.version
         else []
-        for each in identify_clusters(mesh)
+        for each in preflight.identify_clusters(mesh)
     }
 
     def examine(cluster: Cluster) -> None:

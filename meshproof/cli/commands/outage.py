@@ -27,8 +27,7 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import PARTITION_MODES
 from meshproof.provision.provider import allow_disruption
 from meshproof.reporting.html.outages import TITLES
-from meshproof.scenarios.survival.durations import FaultDurations
-from meshproof.scenarios.survival.experiments import Experiment, OutageSelection, TargetRegions
+from meshproof.scenarios.survival.experiments import Experiment, FaultDurations, OutageSelection, TargetRegions
 
 _ROLLBACKS = {
     OutageMode.PODS: "the StatefulSets, and any operator, are scaled back",

@@ -22,8 +22,13 @@ from meshproof.probes.observers.cilium.addressing import (
 )
 from meshproof.probes.observers.cilium.api import config_map
 from meshproof.probes.observers.cilium.settings import host_aliases
-from meshproof.probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
-from meshproof.probes.runtime.cilium_api import AGENT_SELECTOR, namespace_of_agents
+from meshproof.probes.runtime.cni_api import (
+    AGENT_SELECTOR,
+    calico_group,
+    calico_node_pods,
+    calico_objects,
+    namespace_of_agents,
+)
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 
 _OVERLAYS = {

@@ -14,7 +14,7 @@ from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import POSTGRESQL
 from meshproof.model.plan import CLIENT, DATABASE
-from meshproof.probes.runtime.calico_api import served_groups
+from meshproof.probes.runtime.cni_api import served_groups
 
 CLIENT_LABEL = "app=cockroachdb-client"
 ETCD_PORT = 2379

@@ -4,8 +4,6 @@ An operation has one line for its invocation and one for its completion. If the 
 completion are indeterminate.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading
@@ -16,13 +14,11 @@ from dataclasses import replace
 from datetime import timedelta
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from meshproof.model.facts.operation import READS, Operation, OperationResult, OperationType
 from meshproof.polling import poll
-
-if TYPE_CHECKING:
-    from meshproof.probes.database.interface import OperationResponse
+from meshproof.probes.database.interface import OperationResponse
 
 POLL_INTERVAL_S = 0.05
 

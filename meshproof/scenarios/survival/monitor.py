@@ -1,28 +1,29 @@
 """Sample TCP connectivity, routes, DNS, pod readiness and unavailable ranges from every region during an outage."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import TYPE_CHECKING, Protocol
 
 from meshproof.analysis.dns.zones import headless_name
 from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import database_container, is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import covers
 from meshproof.model.facts import DatabasePod, DnsSample, Gap, PathSample, RangeSample, ReadinessSample, RouteSample
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Cni, PolicyPlan, RegionPlan
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
-
-if TYPE_CHECKING:
-    from meshproof.kube.cluster import Cluster, KubeObject
-    from meshproof.probes.runtime.mesh import Mesh
-    from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.observers.formation.workloads import read_pods
+from meshproof.probes.observers.routing.kernel import routed_prefixes
+from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent
+from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 CONNECT_INTERVAL = timedelta(milliseconds=250)
 CONNECT_TIMEOUT = timedelta(seconds=1)
@@ -64,22 +65,6 @@ class MonitorSamples:
         return all(item.region != region for item in getattr(self, part))
 
 
-class OutageMonitor(Protocol):
-    """Observes the environment during an experiment."""
-
-    def start(self) -> MonitorSamples:
-        """Start sampling into the returned object."""
-
-    def stop(self) -> None:
-        """Stop sampling. Idempotent."""
-
-    def pods(self) -> tuple[DatabasePod, ...]:
-        """List the database pods. Raises ProbeError."""
-
-    def logs(self) -> Mapping[str, str | ProbeError]:
-        """Return the log tail, or the error, of each database pod and dependency, keyed by "REGION.POD"."""
-
-
 class ProbeMonitor:
     """Monitors each region from one probe pod (TCP, DNS) and one host-network probe pod (routes).
 
@@ -102,7 +87,7 @@ class ProbeMonitor:
         self._hosts = {pod.region: pod for pod in reversed(hosts)}
 
     def start(self) -> MonitorSamples:
-        """See `OutageMonitor.start`."""
+        """Start sampling into the returned object."""
         self._stopped.clear()
         self._samples = MonitorSamples()
         tasks: list[tuple[str, tuple[str, ...], Callable[[str], None]]] = [
@@ -120,17 +105,14 @@ class ProbeMonitor:
         return self._samples
 
     def stop(self) -> None:
-        """See `OutageMonitor.stop`."""
+        """Stop sampling. Idempotent."""
         self._stopped.set()
         for thread in self._threads:
             thread.join()
 
     def pods(self) -> tuple[DatabasePod, ...]:
-        """See `OutageMonitor.pods`."""
-        from meshproof.probes.observers.formation.workloads import read_pods
-
-        database = self._mesh.fleet.plan.database
-        assert database is not None, "outages require a database section"
+        """List the database pods. Raises ProbeError."""
+        database = database_of(self._mesh.fleet.plan)
         all_pods: list[DatabasePod] = []
         for _, pods in self._mesh.each_region(lambda cluster: read_pods(cluster, database)):
             if isinstance(pods, ProbeError):
@@ -139,9 +121,7 @@ class ProbeMonitor:
         return tuple(all_pods)
 
     def logs(self) -> Mapping[str, str | ProbeError]:
-        """See `OutageMonitor.logs`."""
-        from meshproof.kube.database import database_container, is_member
-
+        """Return the log tail, or the error, of each database pod and dependency, keyed by "REGION.POD"."""
         plan = self._mesh.fleet.plan
         database, policy = database_of(plan), plan.policy or PolicyPlan()
         needed = {flow.target for flow in policy.allow if flow.source == DATABASE}
@@ -201,9 +181,6 @@ class ProbeMonitor:
         self._samples.ranges.extend(self._database.sample_ranges(region))
 
     def _sample_routes(self, region: str) -> None:
-        from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
-        from meshproof.probes.observers.routing.kernel import routed_prefixes
-
         plan = self._mesh.fleet.plan
         read = {Cni.CALICO_BGP: routed_prefixes, Cni.CILIUM_CLUSTERMESH: tunnelled_prefixes}[plan.cni]
         at = time.monotonic()
@@ -217,9 +194,6 @@ class ProbeMonitor:
         )
 
     def _watch(self, region: str) -> None:
-        from meshproof.probes.observers.dns.service import DNS_PORT
-        from meshproof.probes.runtime.agent_client import run_agent
-
         plan, pod = self._mesh.fleet.plan, self._pods[region]
         targets = [pod for other, pod in self._pods.items() if other != region]
         server = str(plan.region(region).resolver)
@@ -269,8 +243,6 @@ class WatchParser:
 
     def __call__(self, chunk: bytes) -> bytes:
         """Consume a chunk of the agent's stdout and return the bytes to write to its stdin."""
-        from meshproof.probes.runtime.agent_client import ROUND_MARK
-
         *lines, self._buffer = (self._buffer + chunk).split(b"\n")
         for line in lines:
             _truncated, mark, payload = line.rpartition(ROUND_MARK)

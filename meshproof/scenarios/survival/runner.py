@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from itertools import chain, product
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
@@ -38,21 +37,21 @@ from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
 from meshproof.polling import poll
-from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseError, SessionError
+from meshproof.probes.database.interface import (
+    OPERATION_TIMEOUTS,
+    DatabaseAdapter,
+    DatabaseError,
+    DatabaseSession,
+    SessionError,
+)
 from meshproof.provision.outages import OutageRequest, Outages
-from meshproof.scenarios.survival.durations import OVERRUN, FaultDurations, takes_majority
+from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority
 from meshproof.scenarios.survival.history import HistoryRecorder
+from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
 from meshproof.scenarios.survival.workload import Request, SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
 from meshproof.storage.files import write_text
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from meshproof.probes.database.interface import DatabaseAdapter, DatabaseSession
-    from meshproof.scenarios.survival.experiments import Experiment
-    from meshproof.scenarios.survival.monitor import MonitorSamples, OutageMonitor
-
-    _MinoritySession = tuple[str, timedelta, Request, DatabaseSession]
+_MinoritySession = tuple[str, timedelta, Request, DatabaseSession]
 
 DATA_PLANE_INTACT = frozenset({OutageMode.CONTROL_PLANE, OutageMode.ROUTING, OutageMode.SHUTDOWN})
 """The modes in which no region loses its data plane, so all clients must keep working."""
@@ -102,7 +101,7 @@ class ExperimentContext:
     database: DatabaseAdapter
     version: str
     outages: Outages
-    monitor: OutageMonitor
+    monitor: ProbeMonitor
     folder: Path
     rate: WorkloadRate = field(default_factory=WorkloadRate)
     timing: ExperimentTiming = field(default_factory=ExperimentTiming)

@@ -13,14 +13,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import count, cycle, islice
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from meshproof.model.facts.operation import CANARY, TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.plan import Canary
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseSession, OperationResponse, SessionError
-
-if TYPE_CHECKING:
-    from meshproof.scenarios.survival.history import HistoryRecorder
+from meshproof.scenarios.survival.history import HistoryRecorder
 
 Request: TypeAlias = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
 """(operation type, key, a function that builds the arguments from the operation number)."""

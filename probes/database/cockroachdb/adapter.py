@@ -28,7 +28,7 @@ from meshproof.model.facts.operation import TABLE_OPERATIONS
 from meshproof.model.fleet import DatabaseAccess, Fleet
 from meshproof.model.plan import Canary, DatabasePlan
 from meshproof.polling import poll
-from meshproof.probes.database import large_rows, small_rows, temporary
+from meshproof.probes.database import rows, temporary
 from meshproof.probes.database.cockroachdb import console, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
 from meshproof.probes.database.cockroachdb.rebalancing import (
@@ -37,7 +37,7 @@ from meshproof.probes.database.cockroachdb.rebalancing import (
     is_rebalancing,
 )
 from meshproof.probes.database.cockroachdb.statements import QueryFunction, locality_tier, parse_release
-from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError, Dialer, EngineTimings, SessionError
+from meshproof.probes.database.interface import DatabaseError, Dialer, EngineTimings, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 from meshproof.probes.database.workload import TABLES
@@ -337,15 +337,15 @@ class CockroachDB:
         try:
             goal_error = self._recreate_database()
             with closing(self._any_session(self.database)) as session:
-                for rows in (small_rows, large_rows):
-                    session.query(f"CREATE TABLE {rows.TABLE} ({rows.COLUMNS})", within=QUERY_TIMEOUT)
+                for table, columns in rows.TABLES.items():
+                    session.query(f"CREATE TABLE {table} ({columns})", within=QUERY_TIMEOUT)
             for region in self._regions:
                 try:
                     sessions[region] = connect(region)
                 except SessionError as error:
                     errors[region] = str(error)
-            small = tuple(small_rows.probe_small_rows(self._regions, sessions, errors))
-            large = tuple(large_rows.probe_large_rows(self._regions, sessions, connect, small))
+            small = tuple(rows.probe_small_rows(self._regions, sessions, errors))
+            large = tuple(rows.probe_large_rows(self._regions, sessions, connect, small))
         except DatabaseError as error:
             gap = Gap.of("", "the temporary database", error, WRITE_PARTS)
             gateways = tuple(replace(item, detail=item.detail or str(error)) for item in facts.gateways)
@@ -469,11 +469,6 @@ class CockroachDB:
             with suppress(DatabaseError):
                 return statements.read_range_counts(query), []
         return counts, gaps
-
-
-def connect(fleet: Fleet, dialer: Dialer, members: MemberCache) -> DatabaseAdapter:
-    """Create the adapter without opening a connection."""
-    return CockroachDB(fleet, dialer, members)
 
 
 def _drop_abandoned(session: SqlSession) -> None:

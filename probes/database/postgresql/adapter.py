@@ -1,12 +1,9 @@
 """Prepare workloads and monitor health on PostgreSQL with Patroni."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.model.facts import POSTGRESQL, NodeRole, RangeSample, ReadinessSample
@@ -14,23 +11,13 @@ from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
 from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError, EngineTimings
-from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
 from meshproof.probes.database.postgresql.observation import observe, read_placement
 from meshproof.probes.database.workload import TABLES
 
-if TYPE_CHECKING:
-    from meshproof.model.fleet import Fleet
-    from meshproof.probes.database.interface import Dialer
-
 ELECTION_S, SETTLE_S = 15.0, 60.0
 """Seconds allowed for the election after twice the leader TTL, and then for all standbys to resume streaming."""
-
-
-def connect(fleet: Fleet, dialer: Dialer, members: MemberCache) -> PostgreSQL:
-    """Create the adapter without opening a connection."""
-    return PostgreSQL(fleet, dialer, members)
 
 
 class PostgreSQL(PatroniClient):

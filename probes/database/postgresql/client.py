@@ -1,30 +1,22 @@
 """A client of a PostgreSQL cluster that Patroni manages: SQL sessions and REST requests."""
 
-from __future__ import annotations
-
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.concurrency import map_concurrently
+from meshproof.model.fleet import Fleet
+from meshproof.model.plan import Canary
 from meshproof.probes.database import temporary
 from meshproof.probes.database.https import HttpsResponse, https_get
-from meshproof.probes.database.interface import DatabaseError, SessionError
+from meshproof.probes.database.interface import DatabaseError, Dialer, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 from meshproof.probes.database.workload import ADMIN_DATABASE
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from meshproof.model.fleet import Fleet
-    from meshproof.model.plan import Canary
-    from meshproof.probes.database.interface import Dialer
 
 REQUEST_TIMEOUT = timedelta(seconds=3)
 

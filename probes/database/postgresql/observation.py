@@ -1,7 +1,5 @@
 """Collect the database facts from Patroni's REST API and from SQL sessions in every region."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -11,7 +9,6 @@ from datetime import timedelta
 from functools import partial
 from statistics import fmean
 from threading import Event
-from typing import TYPE_CHECKING
 
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
@@ -30,16 +27,14 @@ from meshproof.model.facts import (
     SurvivalGoal,
 )
 from meshproof.model.facts import Database as DatabaseFacts
-from meshproof.probes.database import large_rows, small_rows
+from meshproof.probes.database import rows
 from meshproof.probes.database.https import probe_health
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.postgresql import patroni
+from meshproof.probes.database.postgresql.client import PatroniClient
 from meshproof.probes.database.session import SqlSession
 from meshproof.probes.database.workload import ADMIN_DATABASE
 from meshproof.probes.runtime.clocks import estimate_clock_offset
-
-if TYPE_CHECKING:
-    from meshproof.probes.database.postgresql.client import PatroniClient
 
 TIMEOUT = timedelta(seconds=15)
 
@@ -302,12 +297,10 @@ def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, 
     writes = None
     try:
         with _writers(database) as (writers, errors):
-            small = tuple(small_rows.probe_small_rows(database.regions, writers, errors))
+            small = tuple(rows.probe_small_rows(database.regions, writers, errors))
             status_read.wait()
             connect = partial(database.connect, within=TIMEOUT)
-            writes = _Writes(
-                small, tuple(large_rows.probe_large_rows(database.regions, writers, connect, small)), errors
-            )
+            writes = _Writes(small, tuple(rows.probe_large_rows(database.regions, writers, connect, small)), errors)
     except DatabaseError as error:
         if writes is None:  # otherwise only the cleanup failed
             gap = Gap.of("", "the temporary table", error, ("cross_region_reads", "large_rows"))
@@ -336,17 +329,11 @@ def _with_node(gateway: Gateway, nodes: Sequence[DatabaseNode], servers: dict[st
 @contextmanager
 def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, str]]]:
     """Create the tables; yield read-write sessions and connection errors, both by region."""
-    with database.temporary_tables({rows.TABLE: rows.COLUMNS for rows in (small_rows, large_rows)}):
+    with database.temporary_tables(rows.TABLES):
         writers: dict[str, SqlSession] = {}
         errors: dict[str, str] = {}
-
-        def connect(region: str) -> SqlSession | DatabaseError:
-            try:
-                return database.connect(region, within=TIMEOUT * 2)
-            except DatabaseError as error:
-                return error
-
-        for region, session in map_concurrently(connect, database.regions):
+        connect = partial(database.connect, within=TIMEOUT * 2)
+        for region, session in map_concurrently(connect, database.regions, catch=DatabaseError):
             if isinstance(session, DatabaseError):
                 errors[region] = str(session)
             else:

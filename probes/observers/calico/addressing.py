@@ -6,7 +6,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
 from meshproof.probes.observers.observer import merge_regions
-from meshproof.probes.runtime.calico_api import calico_group, calico_objects
+from meshproof.probes.runtime.cni_api import calico_group, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 

@@ -11,7 +11,7 @@ from meshproof.model.facts import AddressPool, Component, Components, Datapath, 
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.control_plane.workloads import read_workload
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
-from meshproof.probes.runtime.calico_api import calico_group, calico_namespace, calico_objects
+from meshproof.probes.runtime.cni_api import calico_group, calico_namespace, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
 from meshproof.probes.runtime.probe_pods import ProbeSet

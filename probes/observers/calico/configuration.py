@@ -6,7 +6,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import BgpPeering, MeshConfiguration, MeshIdentity, NodeOverride
 from meshproof.probes.observers.observer import merge_regions
-from meshproof.probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
+from meshproof.probes.runtime.cni_api import calico_group, calico_node_pods, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 

@@ -41,7 +41,8 @@ from meshproof.probes.observers.control_plane.global_service import (
     probe_global_service,
 )
 from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
-from meshproof.probes.observers.tls.handshakes import (
+from meshproof.probes.observers.inventory import read_node
+from meshproof.probes.observers.tls.certificates import (
     TlsTarget,
     classify_handshake,
     load_certificates,
@@ -50,8 +51,8 @@ from meshproof.probes.observers.tls.handshakes import (
     tls_operation,
     verify_certificate,
 )
-from meshproof.probes.runtime.agent_client import AgentRun, run_agent
-from meshproof.probes.runtime.calico_api import calico_group, calico_objects
+from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.cni_api import calico_group, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -182,7 +183,7 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
 
 
 def _observe(cluster: Cluster) -> _ClusterState:
-    nodes = cluster.items("/api/v1/nodes")
+    nodes = [read_node(cluster.region, item) for item in cluster.items("/api/v1/nodes")]
     group = calico_group(cluster)
     names = tuple(item["metadata"]["name"] for item in remote_configurations(cluster, group))
     permissions = (*READ_PERMISSIONS, *WRITE_PERMISSIONS)
@@ -191,11 +192,9 @@ def _observe(cluster: Cluster) -> _ClusterState:
         names=names,
         connections=read_typha_connections(cluster) if names else {},
         api_addresses=tuple(
-            address
-            for node in nodes
-            if CONTROL_PLANE in (node["metadata"].get("labels") or {}) and (address := _internal_ip(node))
+            node.internal_ip for node in nodes if node.internal_ip and CONTROL_PLANE in dict(node.labels)
         ),
-        nodes={node["metadata"]["name"]: _internal_ip(node) for node in nodes},
+        nodes={node.name: node.internal_ip for node in nodes},
         block_nodes=tuple(_block_nodes(calico_objects(cluster, group, "ipamblocks"))),
         readable=all(allowed[permission] for permission in READ_PERMISSIONS),
         writable=tuple(f"{verb} {plural}" for group, plural, verb in WRITE_PERMISSIONS if allowed[group, plural, verb]),
@@ -352,12 +351,6 @@ def _block_nodes(blocks: Iterable[KubeObject]) -> Iterator[str]:
             yield name
 
 
-def _internal_ip(node: KubeObject) -> IPv4Address | None:
-    addresses = (node.get("status") or {}).get("addresses") or ()
-    texts = (entry["address"] for entry in addresses if entry["type"] == "InternalIP" and ":" not in entry["address"])
-    return next(map(IPv4Address, texts), None)
-
-
 # --- API server probes from remote clusters -----------------------------------------------------------------------
 
 
@@ -386,29 +379,22 @@ def _probe_tls(
         others = (other.name for other in plan.others(region) if other.name in views)
         return [(name, views[name].api_addresses[0]) for name in others if views[name].api_addresses]
 
-    def run(cluster: Cluster, pod: ProbePod) -> AgentRun:
+    def run(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
         tls_targets = [
             TlsTarget(address, API_SERVER_PORT, str(address), request=request, protocols=("http/1.1",), **options)
             for _, address in targets(pod.region)
             for options in ({}, {"credential": untrusted}, {"plain": True})
         ]
-        return run_agent(cluster, pod.namespace, pod.name, [tls_operation(tls_targets)], control=pod.control)
+        return run_operation(cluster, pod, tls_operation(tls_targets))
 
     certificates: list[DatastoreCertificate] = []
     trials: list[AccessTrial] = []
     gaps: list[Gap] = []
-    for pod, agent_run in mesh.each(
-        [pod for pod in sources.values() if targets(pod.region)], lambda pod: pod.region, run
-    ):
-        failure = (
-            agent_run
-            if isinstance(agent_run, ProbeError)
-            else agent_run.control_failure or agent_run.operations[0].get("error")
-        )
-        if isinstance(agent_run, ProbeError) or failure:
-            gaps.append(Gap.of(pod.region, "TLS probes of remote API servers", failure, ("trials", "certificates")))
+    for pod, result in mesh.each([pod for pod in sources.values() if targets(pod.region)], lambda pod: pod.region, run):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap.of(pod.region, "TLS probes of remote API servers", result, ("trials", "certificates")))
             continue
-        handshakes = agent_run.operations[0]["targets"]
+        handshakes = result["targets"]
         for index, (name, address) in enumerate(targets(pod.region)):
             attempts = zip(_UNAUTHORIZED, handshakes[index * len(_UNAUTHORIZED) :], strict=False)
             for credential, handshake in attempts:

@@ -7,14 +7,14 @@ from functools import cache
 from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from typing import Any
 
-from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FilterSet, Forwarding, Gap
 from meshproof.model.facts.routing import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import Rows
-from meshproof.model.formatting import NodeKey
+from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.routing.kernel import observe_kernels
-from meshproof.probes.runtime.calico_api import CONTAINER, calico_node_pods
+from meshproof.probes.runtime.cni_api import CONTAINER, AgentPod, calico_agents
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows, reducing_command
@@ -33,18 +33,16 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
 
 
 def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
-    sets: list[tuple[NodeKey, Buckets[FilterSet]]] = []
     gaps: list[Gap] = []
-    found = mesh.observe_regions(calico_node_pods, gaps, "Felix IP sets")
-    pods = [(region, pod) for region in found for pod in found[region]]
+    agents = [agent for found in mesh.observe_regions(calico_agents, gaps, "Felix IP sets").values() for agent in found]
     shared = {region: SharedTable[FilterSet]() for region in mesh.regions}
     row = cache(FilterSet)  # nft prints all sets in one line, which no two nodes have in common
 
-    def read_node(cluster: Cluster, item: tuple[str, KubeObject]) -> Buckets[FilterSet]:
+    def read_node(cluster: Cluster, agent: AgentPod) -> Buckets[FilterSet]:
         def parse(bucket: str) -> Iterator[FilterSet]:
             return (row(region, "", name, each) for name, members in read_sets(bucket) for each in ((), *zip(members)))
 
-        region, metadata = item[0], item[1]["metadata"]
+        region, metadata = agent.region, agent.pod["metadata"]
         known = shared[region].known()
         command, stdin = reducing_command(_SETS, [known])
         completed = cluster.exec(metadata["namespace"], metadata["name"], command, stdin=stdin, container=CONTAINER)
@@ -56,12 +54,8 @@ def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
             raise ProbeError(f"no set named {SET_PREFIX}… in ipset or nftables, and no BPF route map")
         return buckets
 
-    for (region, pod), table in mesh.each(pods, lambda item: item[0], read_node):
-        node = pod["spec"]["nodeName"]
-        if isinstance(table, ProbeError):
-            gaps.append(Gap.of_node(region, node, "Felix IP sets", table))
-        else:
-            sets.append(((region, node), table))
+    tables = node_results(mesh.each(agents, lambda agent: agent.region, read_node), gaps, "Felix IP sets")
+    sets = [((agent.region, agent.node), table) for agent, table in tables]
     return collect_rows(sets, lambda each: (each.name, each.members)), gaps
 
 

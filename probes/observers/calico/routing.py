@@ -1,6 +1,7 @@
 """Read BGP sessions and the RIB from BIRD in every calico-node pod."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from functools import partial
 
 from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -8,7 +9,8 @@ from meshproof.kube.errors import ExecFailed, PodGone, ProbeError
 from meshproof.model.facts import BgpSession, Gap, RibRoute, Routing
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import BgpTopology
-from meshproof.probes.runtime.calico_api import CONTAINER, calico_node_pods
+from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.cni_api import CONTAINER, AgentPod, calico_agents, calico_node_pods
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.tables import LINE_BREAK, Buckets, SharedTable, collect_rows, reducing_command
@@ -35,21 +37,16 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     sessions: list[BgpSession] = []
     routes: list[tuple[NodeKey, Buckets[RibRoute]]] = []
     gaps: list[Gap] = []
-    pods: list[tuple[str, KubeObject]] = []
-    for region, result in mesh.observe_regions(calico_node_pods, gaps, "BGP sessions and routes").items():
+    agents: list[AgentPod] = []
+    for region, result in mesh.observe_regions(calico_agents, gaps, "BGP sessions and routes").items():
         if not result:
             gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
-        pods += ((region, pod) for pod in result)
+        agents += result
     shared = {region: SharedTable[RibRoute]() for region in mesh.regions}
-    for (region, pod), state in mesh.each(
-        pods, lambda item: item[0], lambda cluster, item: _read_node(cluster, item[1], shared[item[0]])
-    ):
-        node = pod["spec"]["nodeName"]
-        if isinstance(state, ProbeError):
-            gaps.append(Gap.of_node(region, node, "BGP sessions and routes", state))
-        else:
-            sessions += state[0]
-            routes.append(((region, node), state[1]))
+    results = mesh.each(agents, lambda agent: agent.region, partial(_read_node, shared))
+    for agent, (node_sessions, buckets) in node_results(results, gaps, "BGP sessions and routes"):
+        sessions += node_sessions
+        routes.append(((agent.region, agent.node), buckets))
     return Routing(tuple(sessions), collect_rows(routes, lambda route: route.prefix), tuple(gaps))
 
 
@@ -72,10 +69,11 @@ def unsynchronized_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
 
 
 def _read_node(
-    cluster: Cluster, pod: KubeObject, shared: SharedTable[RibRoute]
+    tables: Mapping[str, SharedTable[RibRoute]], cluster: Cluster, agent: AgentPod
 ) -> tuple[list[BgpSession], Buckets[RibRoute]]:
-    region, node, known = cluster.region, pod["spec"]["nodeName"], shared.known()
-    output = _run_birdcl(cluster, pod, *reducing_command(_SESSIONS_AND_ROUTES, [known]))
+    region, node, shared = agent.region, agent.node, tables[agent.region]
+    known = shared.known()
+    output = _run_birdcl(cluster, agent.pod, *reducing_command(_SESSIONS_AND_ROUTES, [known]))
     protocols, _, listing = output.partition(f"{SEPARATOR}\n")
     banner, _, rows = listing.partition("\n")
 

@@ -15,7 +15,7 @@ from meshproof.analysis.parsers.cilium import CiliumParseError, without_logs
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
 from meshproof.model.facts import Gap
-from meshproof.probes.runtime.cilium_api import AGENT_SELECTOR, cilium_namespace, namespace_of_agents
+from meshproof.probes.runtime.cni_api import AGENT_SELECTOR, AgentPod, cilium_namespace, namespace_of_agents
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_GROUP
 from meshproof.probes.runtime.tables import LINE_BREAK, SharedTable, reducing_command
@@ -116,15 +116,6 @@ class Table:
 
 STATUS = {"status": '"$cilium" status -o json'}
 NODE_LIST = Table('"$cilium" node list -o json')
-
-
-@dataclass(frozen=True)
-class AgentPod:
-    """The cilium pod of a node."""
-
-    region: str
-    node: str
-    pod: KubeObject
 
 
 def cilium_pods(cluster: Cluster, selector: str = AGENT_SELECTOR, node: str | None = None) -> list[KubeObject]:

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Sequence
 from meshproof.analysis.parsers.cilium import AgentStatus, parse_status
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.probes.observers.cilium.addressing import encapsulation_of
-from meshproof.probes.observers.cilium.api import STATUS, AgentPod, all_agents, config_map, query_agents
+from meshproof.probes.observers.cilium.api import STATUS, all_agents, config_map, query_agents
 from meshproof.probes.observers.control_plane.workloads import observe_workload
+from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
-from meshproof.probes.runtime.cilium_api import cilium_namespace
+from meshproof.probes.runtime.cni_api import AgentPod, cilium_namespace
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -40,10 +40,8 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
         links[link.region, link.node].append(link)
     agents, agent_gaps = all_agents(mesh, "agent status")
     datapaths: list[Datapath] = []
-    for agent, status in query_agents(mesh, agents, STATUS, lambda outputs: outputs["status"].read(parse_status)):
-        if isinstance(status, ProbeError):
-            gaps.append(Gap.of_node(agent.region, agent.node, "agent status", status))
-            continue
+    statuses = query_agents(mesh, agents, STATUS, lambda outputs: outputs["status"].read(parse_status))
+    for agent, status in node_results(statuses, gaps, "agent status"):
         components.append(read_agent(agent, status))
         devices = links.get((agent.region, agent.node))
         if devices and agent.region in configs:

@@ -2,15 +2,18 @@
 
 Every agent and KVStoreMesh replica is queried. One agent and one probe pod per region then test access to the remote
 kvstores and load balancing across clusters.
+
+Agents are not queried simultaneously, and security identities change with workloads. An identity is therefore missing
+(NET-ROUTE-020) only if it is absent from every sample throughout the convergence budget.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.parsers.cilium import (
     IDENTITY_BITS,
@@ -28,11 +31,12 @@ from meshproof.model.facts.shared_rows import (
     RowCollector,
     distinct_rows,
 )
+from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan, mesh_name
+from meshproof.polling import poll
 from meshproof.probes.observers.cilium.api import (
     NODE_LIST,
     STATUS,
-    AgentPod,
     CliOutput,
     Table,
     all_agents,
@@ -47,7 +51,6 @@ from meshproof.probes.observers.cilium.health import (
     read_sample,
     success_ages,
 )
-from meshproof.probes.observers.cilium.identities import Listings, missing_identities
 from meshproof.probes.observers.cilium.kvstore import observe_kvstores
 from meshproof.probes.observers.cilium.kvstoremesh import observe_kvstore_clients, troubleshoot
 from meshproof.probes.observers.cilium.services import GLOBAL, observe_services
@@ -58,6 +61,8 @@ from meshproof.probes.observers.control_plane.global_service import (
     delete_global_service,
     probe_global_service,
 )
+from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -71,6 +76,12 @@ COMMANDS: dict[str, str | Table] = {
     **HEALTH_COMMANDS,
 }
 TROUBLESHOOT = {"troubleshoot": '"$cilium" troubleshoot clustermesh'}
+
+Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]
+"""The output of `cilium-dbg identity list`, by the agent's region and node."""
+
+Missing: TypeAlias = dict[tuple[str, str, str], tuple[int, ...]]
+"""Numeric identities, by the agent's region and node and the name of the cluster that allocated them."""
 
 
 @dataclass
@@ -120,12 +131,10 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
     agents, agent_gaps = all_agents(mesh, "Cluster Mesh state")
     facts.gaps += agent_gaps
     responsive: list[AgentPod] = []
-    for agent, outputs in query_agents(mesh, agents, COMMANDS, dict):
-        if isinstance(outputs, ProbeError):
-            facts.gaps.append(Gap.of_node(agent.region, agent.node, "Cluster Mesh state", outputs))
-        else:
-            responsive.append(agent)
-            _add_agent_facts(facts, plan, agent, outputs)
+    for agent, outputs in node_results(query_agents(mesh, agents, COMMANDS, dict), facts.gaps, "Cluster Mesh state"):
+        responsive.append(agent)
+        _add_agent_facts(facts, plan, agent, outputs)
+
     agent_by_region = {agent.region: agent for agent in reversed(responsive)}
     cached = {(remote.region, remote.remote) for remote in facts.remotes if remote.cached}
     nodes = facts.nodes.rows()
@@ -184,11 +193,9 @@ def _reconnect(
 
     errors: dict[tuple[str, str | None, str], str] = {}
     gaps: list[Gap] = []
-    for agent, result in mesh.each(agents, lambda agent: agent.region, connect):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of_node(agent.region, agent.node, "new connections", result, ("reconnects",)))
-        else:
-            errors |= {(agent.region, agent.node, name): error for name, error in result.items()}
+    results = mesh.each(agents, lambda agent: agent.region, connect)
+    for agent, result in node_results(results, gaps, "new connections", ("reconnects",)):
+        errors |= {(agent.region, agent.node, name): error for name, error in result.items()}
     return [
         replace(link, reconnect_error=errors.get((link.region, link.node, link.remote), "")) for link in remotes
     ], gaps
@@ -270,3 +277,37 @@ def count_identities(
     out_of_range = Counter(cluster for cluster, number in owners if cluster in ids and number != ids[cluster])
     for cluster, count in Counter(cluster for cluster, _ in owners).items():
         yield IdentityCount(region, node, cluster, count, out_of_range[cluster])
+
+
+def missing_identities(plan: Plan, first: Listings, list_again: Callable[[], Listings]) -> Missing:
+    """Return the identities that each agent persistently lacks; no entry if it or the owning cluster is unreadable."""
+    missing = _compare(plan, first)
+
+    def confirm() -> Missing:
+        now = _compare(plan, list_again())
+        for key in [key for key, numbers in missing.items() if numbers]:
+            before = missing.pop(key)
+            if key in now:
+                missing[key] = tuple(number for number in before if number in now[key])
+        return missing
+
+    if any(missing.values()):
+        poll(confirm, until=lambda result: not any(result.values()), within=plan.budgets.convergence)
+    return missing
+
+
+def _compare(plan: Plan, listings: Listings) -> Missing:
+    """A cluster's identities are those that at least half of its own agents list: a single agent may be stale."""
+    missing: Missing = {}
+    for region in plan.regions:
+        cluster = mesh_name(region)
+        known = {
+            agent: {item.number for item in listed if item.cluster == cluster} for agent, listed in listings.items()
+        }
+        local = [numbers for agent, numbers in known.items() if agent[0] == region.name and numbers]
+        votes = Counter(number for numbers in local for number in numbers)
+        allocated = {number for number, agents in votes.items() if 2 * agents >= len(local)}
+        for agent, numbers in known.items():
+            if local and numbers:
+                missing[*agent, cluster] = tuple(sorted(allocated - numbers))
+    return missing

@@ -13,10 +13,10 @@ from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import PrefixTable, covers
 from meshproof.model.facts import FibRoute, Forwarding, Gap
 from meshproof.model.facts.routing import FROM_CILIUM_MAPS
+from meshproof.model.facts import FibRoute, Forwarding
 from meshproof.model.facts.shared_rows import (
     RowCollector,
     node_tables,
@@ -24,7 +24,6 @@ from meshproof.model.facts.shared_rows import (
 from meshproof.model.plan import Encapsulation, Plan
 from meshproof.probes.observers.cilium.api import (
     NODE_LIST,
-    AgentPod,
     CliOutput,
     Table,
     all_agents,
@@ -32,7 +31,9 @@ from meshproof.probes.observers.cilium.api import (
     query_agent,
     query_agents,
 )
+from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -63,12 +64,10 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     kernel_routes = node_tables(kernels.routes, list, lambda route: not is_routed_by_bpf(route))
     routes: RowCollector[FibRoute] = RowCollector(lambda route: route.prefix)
     plan = mesh.fleet.plan
-    for agent, tunnels in query_agents(mesh, agents, map_commands(plan), partial(read_tunnels, plan)):
-        if isinstance(tunnels, ProbeError):
-            gaps.append(Gap.of_node(agent.region, agent.node, "tunnel map", tunnels))
-        else:
-            node = agent.region, agent.node
-            routes.add(effective_routes(plan, agent, kernel_routes.get(node, ()), tunnels), [node])
+    results = query_agents(mesh, agents, map_commands(plan), partial(read_tunnels, plan))
+    for agent, tunnels in node_results(results, gaps, "tunnel map"):
+        node = agent.region, agent.node
+        routes.add(effective_routes(plan, agent, kernel_routes.get(node, ()), tunnels), [node])
     return replace(kernels, routes=routes.rows(), gaps=(*kernels.gaps, *gaps))
 
 

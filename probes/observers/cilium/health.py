@@ -14,7 +14,8 @@ from meshproof.analysis.parsers.cilium import CiliumParseError, HealthReport, Pr
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import NodeHealth
 from meshproof.polling import poll
-from meshproof.probes.observers.cilium.api import AgentPod, CliOutput, query_agents
+from meshproof.probes.observers.cilium.api import CliOutput, query_agents
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.mesh import Mesh
 
 HEALTH_COMMANDS = {"clock": "date +%s", "health": "cilium-health status -o json"}

@@ -29,11 +29,12 @@ from meshproof.model.facts import (
     ProbeOutcome,
 )
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
-from meshproof.probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput, query_agent
+from meshproof.probes.observers.cilium.api import TIMED_OUT, CliOutput, query_agent
 from meshproof.probes.observers.cilium.settings import KvstoreConfig
+from meshproof.probes.observers.control_plane.global_service import first_pods
 from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
 from meshproof.probes.observers.observer import merge_facts
-from meshproof.probes.observers.tls.handshakes import (
+from meshproof.probes.observers.tls.certificates import (
     ClientCredential,
     TlsTarget,
     classify_handshake,
@@ -44,6 +45,7 @@ from meshproof.probes.observers.tls.handshakes import (
     verify_certificate,
 )
 from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -265,10 +267,7 @@ def _probe_tls(
     mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], connects: Iterable[DatastoreProbe]
 ) -> KvstoreFacts:
     """Connect without a certificate, with an untrusted one and in plaintext, preferably from a node."""
-    sources: dict[str, ProbePod] = {}
-    for pod in (*probe_set.on_hosts(), *probe_set.on_pods()):
-        if pod.region in targets:
-            sources.setdefault(pod.region, pod)
+    sources = first_pods(pod for pod in (*probe_set.on_hosts(), *probe_set.on_pods()) if pod.region in targets)
     opened = {(probe.node, probe.address, probe.port) for probe in connects if probe.outcome is ProbeOutcome.OPEN}
     untrusted = self_signed_credential("remote")
     certificates: list[DatastoreCertificate] = []
@@ -285,7 +284,7 @@ def _probe_tls(
         handshakes = run_operation(cluster, pod, operation)["targets"]
         return [(target, kind, handshake) for (target, kind, _), handshake in zip(attempts, handshakes, strict=True)]
 
-    for pod, result in mesh.each(sources.values(), lambda pod: pod.region, attempt):
+    for pod, result in mesh.each(sources, lambda pod: pod.region, attempt):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, "TLS probes of remote kvstores", result, ("trials", "certificates")))
             continue

@@ -22,7 +22,7 @@ from meshproof.model.facts import Gap, RemoteClusterConfig
 from meshproof.model.plan import mesh_name
 from meshproof.probes.observers.cilium.api import CliOutput, cilium_pods
 from meshproof.probes.observers.cilium.settings import CONFIG_DIR, KvstoreConfig, host_aliases, resolve_endpoint
-from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.observers.tls.certificates import load_certificates
 from meshproof.probes.runtime.mesh import Mesh
 
 SELECTOR = "k8s-app=clustermesh-apiserver"

@@ -13,8 +13,9 @@ from meshproof.model.cidr import PrefixTable
 from meshproof.model.facts import Gap, GlobalService, KnownNode
 from meshproof.model.plan import mesh_name
 from meshproof.probes.observers.cilium.addressing import POD_CIDR_MODES, ipam_mode
-from meshproof.probes.observers.cilium.api import AgentPod, config_map, find_agent, query_agent
+from meshproof.probes.observers.cilium.api import config_map, find_agent, query_agent
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.deploy import OWNED
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG

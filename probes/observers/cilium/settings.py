@@ -16,8 +16,8 @@ from meshproof.analysis.parsers.cilium import CiliumParseError
 from meshproof.kube.cluster import KubeObject
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import RemoteClusterConfig
-from meshproof.probes.observers.cilium.api import AgentPod
-from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.observers.tls.certificates import load_certificates
+from meshproof.probes.runtime.cni_api import AgentPod
 
 CONFIG_DIR = "/var/lib/cilium/clustermesh"
 READ_SETTINGS = (

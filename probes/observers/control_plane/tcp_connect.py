@@ -6,7 +6,6 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import DatastoreProbe, Gap, ProbeOutcome
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import NodeKey
@@ -15,6 +14,7 @@ from meshproof.model.sampling import (
     choose_sample,
     select_pairs,
 )
+from meshproof.probes.observers.observer import node_results
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -64,10 +64,8 @@ def probe_datastores(
         batch = {"kind": "connect", "targets": targets, "timeout": CONNECT_TIMEOUT_S}
         return run_operation(cluster, pod, {"op": "probe", "batches": [batch]})
 
-    for pod, run in mesh.each(hosts, lambda pod: pod.region, connect):
-        if isinstance(run, ProbeError):
-            gaps.append(Gap.of_node(pod.region, pod.node, "connections to other clusters", run, PARTS))
-            continue
+    results = mesh.each(hosts, lambda pod: pod.region, connect)
+    for pod, run in node_results(results, gaps, "connections to other clusters", PARTS):
         batch = run["batches"][0]
         rows = zip(chosen[pod.region, pod.node], column(batch, "outcome"), column(batch, "detail"), strict=True)
         probes += (

@@ -9,7 +9,6 @@ from tempfile import TemporaryDirectory
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
-from meshproof.probes.database import large_rows
 from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.observer import Phase, observer
@@ -50,6 +49,8 @@ def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) 
     """
     if row.seen is not None or row.repetition is None or row.repetition.control_failure:
         return row
+    from meshproof.probes.database import rows  # psycopg is slow to load, and every process imports the observers
+
     echo = ["python3", "-ISc", f"import sys; sys.stdout.buffer.write(sys.stdin.buffer.read({row.size}))"]
     pods = {pod.region: pod for pod in probe_set.clients() if pod.region in (row.written_in, row.read_in)}
     for region, pod in pods.items():
@@ -58,7 +59,7 @@ def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) 
             mesh.cluster(region).exec(pod.namespace, pod.name, echo, stdin=bytes(row.size))
         except ProbeError as error:
             return replace(row, repetition=replace(row.repetition, control_failure=str(error)))
-        if (seconds := time.monotonic() - started) > large_rows.TIMEOUT.total_seconds() / 2:
+        if (seconds := time.monotonic() - started) > rows.TIMEOUT.total_seconds() / 2:
             failure = f"the runner needs {seconds:.0f} s to exchange that much with a pod in {region}"
             return replace(row, repetition=replace(row.repetition, control_failure=failure))
     return row

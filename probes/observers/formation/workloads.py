@@ -1,9 +1,11 @@
-"""Read the database's Kubernetes objects into the fact family "workloads".
+"""Read the database's Kubernetes objects, and the capacity of its nodes, into the fact family "workloads".
 
 Each kind is listed separately, so that a missing RBAC permission affects only the checks of that kind.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.cockroach import expand_variables, join_variables
@@ -13,18 +15,20 @@ from meshproof.kube.database import (
     command_of,
     database_container,
     list_database_pods,
+    select_database_pods,
     service_selects,
 )
 from meshproof.model.facts import (
     DatabasePod,
     DisruptionBudget,
+    NodeCapacity,
     StatefulSet,
     Workloads,
 )
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import DatabasePlan
-from meshproof.model.quantity import pod_requests
-from meshproof.probes.observers.formation.capacity import CPU, MEMORY, read_node_capacities
+from meshproof.model.quantity import parse_bytes, parse_millicores, pod_requests
+from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import merge_parts, observer
 from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.mesh import Mesh
@@ -33,6 +37,9 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_GRACE_S = 30.0
 """The default of `terminationGracePeriodSeconds`."""
+
+CPU, MEMORY = "cpu", "memory"
+BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 
 
 def _rules(scope: RbacScope) -> Iterator[RbacRule]:
@@ -168,3 +175,50 @@ def read_budget(region: str, obj: KubeObject, pods: Iterable[KubeObject]) -> Dis
     return DisruptionBudget(
         region, obj["metadata"]["namespace"], obj["metadata"]["name"], limits[0], limits[1], tuple(sorted(covers))
     )
+
+
+def read_node_capacities(cluster: Cluster, database: DatabasePlan) -> tuple[NodeCapacity, ...]:
+    """Return the capacity of each node that is eligible for database pods. Raises ApiError."""
+    reserved: defaultdict[str, dict[str, int]] = defaultdict(dict)
+    pods = cluster.items("/api/v1/pods")
+    members = select_database_pods(cluster, database, pods)
+    for pod in pods:
+        if pod in members:
+            continue
+        if (node := pod["spec"].get("nodeName")) and (pod.get("status") or {}).get("phase") not in TERMINAL_PHASES:
+            for resource, amount in pod_requests(pod).items():
+                reserved[node][resource] = reserved[node].get(resource, 0) + amount
+    nodes = cluster.items("/api/v1/nodes")
+    return tuple(
+        NodeCapacity(
+            cluster.region,
+            node["metadata"]["name"],
+            cpu=parse_millicores(allocatable[CPU]),
+            memory=parse_bytes(allocatable[MEMORY]),
+            cpu_requested=reserved[node["metadata"]["name"]].get(CPU, 0),
+            memory_requested=reserved[node["metadata"]["name"]].get(MEMORY, 0),
+        )
+        for node in nodes
+        if all(may_run_on(node, pod["spec"]) for pod in members[:1])
+        and (allocatable := node["status"].get("allocatable"))
+    )
+
+
+def may_run_on(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
+    """Return whether taints, cordon and nodeSelector allow the pod on the node. Affinity is ignored."""
+    spec, labels = node.get("spec") or {}, node["metadata"].get("labels") or {}
+    if not (pod_spec.get("nodeSelector") or {}).items() <= labels.items():
+        return False
+    taints = [taint for taint in spec.get("taints") or () if taint.get("effect") in BLOCKING_EFFECTS]
+    if spec.get("unschedulable"):
+        taints.append({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"})
+    tolerations = pod_spec.get("tolerations") or ()
+    return all(any(_tolerates(toleration, taint) for toleration in tolerations) for taint in taints)
+
+
+def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
+    if toleration.get("effect") not in (None, "", taint.get("effect")):
+        return False
+    if toleration.get("operator") == "Exists":
+        return toleration.get("key") in (None, "", taint["key"])
+    return toleration.get("key") == taint["key"] and (toleration.get("value") or "") == (taint.get("value") or "")

@@ -18,9 +18,8 @@ from meshproof.probes.observers.policy.pods import (
     PolicyPodSet,
     unprivileged_ports,
 )
-from meshproof.probes.runtime.agent_client import run_probe
+from meshproof.probes.runtime.agent_client import run_probe, start_port_listeners
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
-from meshproof.probes.runtime.listeners import start_port_listeners
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.workloads import role_pods, sending_roles

@@ -1,26 +1,29 @@
 """Probe network policy enforcement between the roles' real pods, test pods, nodes, DNS and external hosts.
 
 Every flow that must be denied has positive controls: an allowed flow between the same pods or, failing that, flows with
-an unrestricted pod near each end.
+an unrestricted pod near each end. With dual stack, the matrix and the port scans are repeated over IPv6.
 """
 
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
+from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, await_flows, probe_flows, unsent
-from meshproof.probes.observers.policy.ipv6 import merge_families, probe_ipv6
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.nodeport_bypass import probe_node_ports
 from meshproof.probes.observers.policy.objects import read_policies
-from meshproof.probes.observers.policy.pods import deployed_test_pods
+from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
 from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
 from meshproof.probes.observers.policy.propagation import probe_propagation
 from meshproof.probes.observers.policy.spoofing import probe_spoofing
@@ -134,3 +137,49 @@ def _await_test_pods(
         if PeerKind.ROLE in (each.source.kind, each.target.kind) and not predictor.denies(each)
     ]
     await_flows(mesh, matrix.endpoints, flows, within=mesh.fleet.plan.budgets.pod_ready)
+
+
+def probe_ipv6(mesh: Mesh, ipv4: FlowMatrix) -> Enforcement:
+    """Probe between the endpoints that have an IPv6 address. A test pod without one becomes a gap."""
+    candidates = [each for each in ipv4.endpoints if each.listener_name or each.participant.ipv6_address]
+    results = mesh.each(candidates, lambda each: each.participant.region, partial(_over_ipv6, mesh.fleet.plan))
+    gaps = [
+        Gap.of(each.participant.region, f"IPv6 listeners of {each.participant.name}", result, ("trials",))
+        for each, result in results
+        if isinstance(result, ProbeError)
+    ]
+    ready = [result for _, result in results if isinstance(result, FlowEndpoint)]
+    with listening_in_database_pods(mesh, ready) as (endpoints, unopened):
+        matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
+        direct = probe_flows(mesh, endpoints, matrix.flows())
+        scans = sweep_ports(mesh, matrix, SweepWidth(mesh.port_scan_width))
+    gaps += (replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps))
+    return Enforcement(direct.participants(endpoints), direct.trials, scans.sweeps, tuple(gaps))
+
+
+def merge_families(ipv4: Enforcement, ipv6: Enforcement) -> Enforcement:
+    """Append the IPv6 participants and their results to those of IPv4."""
+    offset = len(ipv4.participants)
+    trials = (replace(each, source=each.source + offset, target=each.target + offset) for each in ipv6.trials)
+    sweeps = (replace(each, source=each.source + offset, target=each.target + offset) for each in ipv6.sweeps)
+    return replace(
+        ipv4,
+        participants=ipv4.participants + ipv6.participants,
+        trials=(*ipv4.trials, *trials),
+        sweeps=(*ipv4.sweeps, *sweeps),
+        gaps=ipv4.gaps + ipv6.gaps,
+    )
+
+
+def _over_ipv6(plan: Plan, cluster: Cluster, endpoint: FlowEndpoint) -> FlowEndpoint:
+    participant = endpoint.participant
+    if endpoint.pod and endpoint.pod.workload:
+        member = replace(participant, family=6, listening=())
+        return FlowEndpoint(member, endpoint.pod.over_ipv6(plan), identity=endpoint.identity)
+    if endpoint.pod is None or not endpoint.listener_name:
+        return replace(endpoint, participant=replace(participant, family=6))
+    ports = sorted({port for _, port in participant.listening})
+    pod, listeners = listen_in_new_pod(cluster, endpoint.pod.over_ipv6(plan), ports=ports)
+    return to_flow_endpoint(
+        PolicyPod(pod, participant.kind, participant.role, listeners, unrestricted=endpoint.unrestricted)
+    )

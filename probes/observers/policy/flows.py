@@ -17,7 +17,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
 from meshproof.polling import poll
-from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
+from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent, run_without_control
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod
 
@@ -317,10 +317,7 @@ def _query_listeners(
         pod = endpoints[index].pod
         assert pod is not None
         operation: Operation = {"op": "take_counters", "name": endpoints[index].listener_name}
-        result = run_agent(cluster, pod.namespace, pod.name, [operation], enter=pod.enters).operations[0]
-        if "error" in result:
-            raise ProbeError(result["error"])
-        arrivals: _Arrivals = result["seen"]
+        arrivals: _Arrivals = run_without_control(cluster, pod, operation)["seen"]
         return arrivals
 
     listening = [index for index in targets if endpoints[index].listener_name and endpoints[index].pod]

@@ -20,7 +20,7 @@ from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFI
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
-from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.kube.errors import suppress_status
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import (
@@ -34,20 +34,25 @@ from meshproof.model.facts import (
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Cni, DatabasePlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
+from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import Phase, merge_facts, merge_parts, observer
-from meshproof.probes.observers.policy.admission import dry_run_policies
-from meshproof.probes.observers.policy.kinds import BUILT_IN_KINDS, CALICO_KINDS, CILIUM_KINDS, policy_rules
+from meshproof.probes.observers.policy.kinds import (
+    BUILT_IN_KINDS,
+    CALICO_KINDS,
+    CILIUM_KINDS,
+    dry_run_policies,
+    policy_rules,
+)
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from meshproof.probes.observers.policy.removal import is_temporary
-from meshproof.probes.runtime.calico_api import VERSIONS, calico_group, calico_objects, served_groups
+from meshproof.probes.runtime.cni_api import VERSIONS, calico_group, calico_objects, served_groups
 from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 _NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/network-status"
-_TERMINAL_PHASES = ("Succeeded", "Failed")
 
 
 @observer("policies", phase=Phase.SNAPSHOT, needs=(), rbac=policy_rules)
@@ -134,7 +139,7 @@ def _rejection(status: Mapping[str, Any]) -> str:
 
 def _read_pods(cluster: Cluster, database: DatabasePlan) -> Policies:
     pods = [
-        pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in _TERMINAL_PHASES
+        pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in TERMINAL_PHASES
     ]
     endpoints = tuple(_read_endpoints(cluster, database, pods))
     addresses = {ip for pod in pods if not pod["spec"].get("hostNetwork") for ip in (ipv4_of(pod), ipv6_of(pod)) if ip}
@@ -186,12 +191,9 @@ def _other_networks(annotations: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _list_if_permitted(cluster: Cluster, path: str) -> list[KubeObject]:
-    try:
+    with suppress_status(HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
         return cluster.items(path)
-    except ApiError as error:
-        if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
-            raise
-        return []
+    return []
 
 
 def _ports(spec: Mapping[str, Any]) -> Iterator[tuple[str, str, int]]:

@@ -21,9 +21,8 @@ from meshproof.kube.pods import with_settings
 from meshproof.model.facts import Gap, PeerKind
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
-from meshproof.probes.observers.policy.node_ports import POD_NAME_LABEL, NodePorts, open_node_ports
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.agent_client import start_port_listeners
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
@@ -53,6 +52,12 @@ _NEVER_READY = {"conditionType": "meshproof/never-ready"}
 FIRST_UNPRIVILEGED = 1024
 _PORT_START = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
 """Allows binding ports below 1024. Every Pod Security level permits this sysctl."""
+
+POD_NAME_LABEL = "meshproof/pod"
+"""A label whose value is unique to each test pod."""
+
+NodePorts = tuple[tuple[int, int], ...]
+"""(pod port, NodePort) pairs."""
 
 
 @dataclass(frozen=True)
@@ -148,12 +153,11 @@ def deployed_test_pods(mesh: Mesh, probe_set: ProbeSet) -> Iterator[PolicyPodSet
 
 def delete_test_pods(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
     """Delete the pods, ignoring errors: a leftover pod stops at its deadline and the next run deletes it."""
-    for _pod, _error in mesh.each(
+    mesh.each(
         pods,
         lambda pod: pod.region,
         lambda cluster, pod: cluster.delete(deploy.pod_path(pod), grace_seconds=deploy.GRACE_SECONDS),
-    ):
-        pass
+    )
 
 
 def define_test_pod(fleet: Fleet, region: str, node: str, role: str, *, kind: PeerKind = PeerKind.ROLE) -> PolicyPod:
@@ -346,3 +350,20 @@ def listen_in_new_pod(
 def _listen(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
     by_protocol = dict.fromkeys(("tcp", "udp", "sctp"), ports)
     return start_port_listeners(cluster, pod, LISTENER_SUFFIX, by_protocol, ttl=POD_TTL)
+
+
+def open_node_ports(cluster: Cluster, pod: ProbePod, created: KubeObject, ports: Sequence[int]) -> NodePorts:
+    """Create a NodePort Service for TCP ports of a pod, which is garbage-collected with the pod. Raises ApiError.
+
+    `created` is the pod's API object.
+    """
+    spec = {
+        "type": "NodePort",
+        "publishNotReadyAddresses": True,  # the pod has a readiness gate
+        "selector": {POD_NAME_LABEL: pod.name},
+        "ports": [{"name": f"tcp-{port}", "protocol": "TCP", "port": port, "targetPort": port} for port in ports],
+    }
+    service = cluster.create(
+        f"/api/v1/namespaces/{pod.namespace}/services", deploy.owned_service(created, pod.name, spec)
+    )
+    return tuple((int(port["port"]), int(port["nodePort"])) for port in service["spec"]["ports"])

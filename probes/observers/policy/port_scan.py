@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
 from random import Random
-from typing import Any
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -18,8 +17,7 @@ from meshproof.model.plan import DATABASE
 from meshproof.probes.observers.policy.endpoints import SCAN_SUFFIX
 from meshproof.probes.observers.policy.flows import PASSED, FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.runtime.agent_client import Operation, column, run_agent
-from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.agent_client import Operation, column, run_agent, start_port_listeners
 from meshproof.probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 1.2
@@ -133,11 +131,11 @@ def _sweep_pair(
             ],
         },
     ]
-    tcp_result, udp_result = _raise_on_error(
-        run_agent(
-            cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.self_check, enter=pod.enters
-        ).operations
-    )
+    tcp_result, udp_result = run_agent(
+        cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.self_check, enter=pod.enters
+    ).operations
+    if error := tcp_result.get("error") or udp_result.get("error"):
+        raise ProbeError(error)
     if not allowed & set(tcp_result["reached"]):
         raise ProbeError(f"no declared port of {peer.participant.name} responded")
     reached, undecided = tuple(tcp_result["reached"]), tuple(tcp_result["undecided"])
@@ -148,10 +146,3 @@ def _sweep_pair(
     responded = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome in PASSED)
     unknown = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome == ProbeOutcome.INCONCLUSIVE)
     yield PortSweep(source, target, "UDP", 1, MAX_PORT, responded, unknown, udp_result["seconds"], tuple(udp))
-
-
-def _raise_on_error(responses: Sequence[dict[str, Any]]) -> Sequence[dict[str, Any]]:
-    error = next((response["error"] for response in responses if "error" in response), "")
-    if error:
-        raise ProbeError(error)
-    return responses

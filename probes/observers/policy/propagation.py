@@ -29,7 +29,7 @@ from meshproof.probes.observers.policy.pods import (
     undeclared_port,
 )
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
+from meshproof.probes.runtime.agent_client import ROUND_MARK, Operation, run_agent, run_without_control
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
@@ -174,9 +174,7 @@ def _start_sink(cluster: Cluster, pod: ProbePod) -> int:
         "sink": [deploy.SINK_PORT],
         "lifetime": MAX_HOLD.total_seconds(),
     }
-    response = run_agent(cluster, pod.namespace, pod.name, [operation], within=CONNECT_TIMEOUT).operations[0]
-    if "error" in response:
-        raise ProbeError(f"{pod.identity}: {response['error']}")
+    response = run_without_control(cluster, pod, operation, within=CONNECT_TIMEOUT)
     return int(response["ports"]["sink"][0])
 
 

@@ -7,9 +7,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ProbeError, suppress_status
+from meshproof.kube.errors import suppress_status
 from meshproof.model.cidr import overlaps
-from meshproof.model.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
+from meshproof.model.facts import Policies, PolicyEndpoint, RemoteEndpoints
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
 from meshproof.probes.observers.calico.federation import (
     NO_TYPHA,
@@ -17,8 +17,9 @@ from meshproof.probes.observers.calico.federation import (
     remote_configurations,
     resolve_cluster_name,
 )
-from meshproof.probes.observers.cilium.api import AgentPod, CliOutput, all_agents, ipcache_lookup_command, query_agents
-from meshproof.probes.runtime.calico_api import calico_group, calico_objects
+from meshproof.probes.observers.cilium.api import CliOutput, all_agents, ipcache_lookup_command, query_agents
+from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.cni_api import AgentPod, calico_group, calico_objects
 from meshproof.probes.runtime.mesh import Mesh
 
 
@@ -83,11 +84,8 @@ def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
     agents, gaps = all_agents(mesh, "pods of other clusters")
     remotes: list[RemoteEndpoints] = []
     audited: list[tuple[str, IPv4Address]] = []
-    for agent, result in query_agents(mesh, agents, commands, read):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of_node(agent.region, agent.node, "pods of other clusters", result))
-            continue
-        status, cached, in_audit = result
+    results = query_agents(mesh, agents, commands, read)
+    for agent, (status, cached, in_audit) in node_results(results, gaps, "pods of other clusters"):
         audited += ((agent.region, address) for address in in_audit)
         for region in mesh.fleet.plan.others(agent.region):
             cidrs = tuple(cidr for cidr in cached if addresses.get(cidr[0]) == region.name)

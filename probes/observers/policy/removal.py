@@ -16,8 +16,8 @@ from meshproof.model.facts import PeerKind, PolicyRemoval, ProbeOutcome
 from meshproof.polling import poll
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
-from meshproof.probes.observers.policy.node_ports import POD_NAME_LABEL
 from meshproof.probes.observers.policy.pods import (
+    POD_NAME_LABEL,
     UNDECLARED_PORT,
     define_test_pod,
     delete_test_pods,

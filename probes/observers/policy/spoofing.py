@@ -8,17 +8,16 @@ import secrets
 from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE
 from meshproof.probes.observers.mtu.crafted_packets import build_udp_packet
-from meshproof.probes.observers.policy.flows import FlowEndpoint, TrialBatch
+from meshproof.probes.observers.policy.flows import TrialBatch
 from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
 from meshproof.probes.observers.policy.pods import may_spoof
-from meshproof.probes.runtime.agent_client import Operation, run_agent
+from meshproof.probes.runtime.agent_client import Operation, run_without_control
 from meshproof.probes.runtime.mesh import Mesh
 
 SPOOFING = "spoofing"
@@ -79,6 +78,7 @@ def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
 def _probe(cluster: Cluster, matrix: FlowMatrix, attempt: _SpoofCase) -> FlowTrial:
     """Send the packets and query the target. Raises ProbeError if sending or a control fails."""
     sender, target, victim = (matrix.endpoints[index] for index in (attempt.sender, attempt.target, attempt.victim))
+    assert sender.pod is not None
     assert target.pod is not None
     token, port = secrets.token_hex(4), target.pod.udp_port
     sources = {BEFORE: sender, SPOOFED: victim, AFTER: sender}
@@ -103,9 +103,10 @@ def _probe(cluster: Cluster, matrix: FlowMatrix, attempt: _SpoofCase) -> FlowTri
         "count": len(packets),
         "timeout": RECEIVE_TIMEOUT_S,
     }
-    if error := next(filter(None, _run(cluster, sender, send)["errors"]), ""):
+    if error := next(filter(None, run_without_control(cluster, sender.pod, send)["errors"]), ""):
         raise ProbeError(f"the kernel rejected the raw packets: {error}")
-    received = {mark.removeprefix(f"{token}.") for mark in _run(cluster, target, listen)["seen"]["marked"]}
+    marks = run_without_control(cluster, target.pod, listen)["seen"]["marked"]
+    received = {mark.removeprefix(f"{token}.") for mark in marks}
     if not {BEFORE, AFTER} <= received:
         raise ProbeError(f"the control packets did not reach {target.participant.name}")
     arrived = SPOOFED in received
@@ -120,11 +121,3 @@ def _probe(cluster: Cluster, matrix: FlowMatrix, attempt: _SpoofCase) -> FlowTri
         control=True,
         detail=f"with the address of {victim.participant.name}",
     )
-
-
-def _run(cluster: Cluster, endpoint: FlowEndpoint, operation: Operation) -> dict[str, Any]:
-    assert endpoint.pod is not None
-    (response,) = run_agent(cluster, endpoint.pod.namespace, endpoint.pod.name, [operation]).operations
-    if "error" in response:
-        raise ProbeError(response["error"])
-    return response

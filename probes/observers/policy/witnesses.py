@@ -26,7 +26,7 @@ from meshproof.probes.observers.policy.pods import (
     pick_nodes,
     start_test_pods,
 )
-from meshproof.probes.runtime.listeners import start_port_listeners
+from meshproof.probes.runtime.agent_client import start_port_listeners
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 

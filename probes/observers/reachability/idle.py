@@ -2,6 +2,7 @@
 
 import time
 from datetime import timedelta
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 
@@ -9,7 +10,7 @@ from meshproof.analysis.reachability.performance import plan_pairs
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, HeartbeatSample, IdleConnections, IdleSample, NodePair
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
-from meshproof.probes.observers.observer import Phase, observer
+from meshproof.probes.observers.observer import Phase, node_results, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber, Results
 from meshproof.probes.runtime.agent_client import Operation, run_operation
 from meshproof.probes.runtime.deploy import POD_TTL
@@ -97,14 +98,11 @@ def observe_conntrack(mesh: Mesh, probe_set: ProbeSet) -> Conntrack:
     """Read the conntrack sysctls of every node through its host network probe pod."""
     read = {"op": "read", "files": [f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SETTINGS]}
     tables, untracked, gaps = [], 0, list(probe_set.gaps)
-    for pod, result in mesh.each(
-        probe_set.on_hosts(),
-        lambda pod: pod.region,
-        lambda cluster, pod: run_operation(cluster, pod, read, within=AGENT_TIMEOUT),
-    ):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of_node(pod.region, pod.node, "conntrack", result))
-        elif not any(result["contents"]):
+    results = mesh.each(
+        probe_set.on_hosts(), lambda pod: pod.region, partial(run_operation, operation=read, within=AGENT_TIMEOUT)
+    )
+    for pod, result in node_results(results, gaps, "conntrack"):
+        if not any(result["contents"]):
             untracked += 1
         elif not all(result["contents"]):
             gaps.append(Gap.of_node(pod.region, pod.node, "conntrack", "some of its sysctls cannot be read"))

@@ -16,9 +16,8 @@ from meshproof.model.sampling import (
     choose_sample,
 )
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
+from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent, start_port_listeners
 from meshproof.probes.runtime.deploy import POD_TTL
-from meshproof.probes.runtime.listeners import start_port_listeners
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 

@@ -5,7 +5,6 @@ from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Address
 from typing import Any
 
-from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
@@ -13,7 +12,7 @@ from meshproof.model.plan import Plan
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.observer import observer
-from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent
+from meshproof.probes.runtime.agent_client import Operation, column, run_operation
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
@@ -45,15 +44,12 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     for pod, run in mesh.each(
         clients,
         lambda pod: pod.region,
-        lambda cluster, pod: _run(cluster, pod, build_operations(plan, names if is_dns_client(pod) else None)),
+        lambda cluster, pod: run_operation(cluster, pod, build_operation(plan, names if is_dns_client(pod) else None)),
     ):
         if isinstance(run, ProbeError):
             gaps.append(Gap.of(pod.region, f"ClusterIPs and egress from {pod.name}", run))
             continue
-        if run.control_failure:
-            gaps.append(Gap(pod.region, f"ClusterIPs and egress from {pod.name}", run.control_failure))
-            continue
-        for batch in run.operations[0]["batches"]:
+        for batch in run["batches"]:
             if batch["kind"] == "line":
                 egress.append(read_egress(plan, pod, batch))
             else:
@@ -71,8 +67,8 @@ def _identifying_records(mesh: Mesh) -> tuple[dict[str, IPv4Address], dict[str, 
     return endpoints, names
 
 
-def build_operations(plan: Plan, names: Mapping[str, str] | None) -> list[Operation]:
-    """Build the agent operations for one pod. `names` maps regions to the name to query; None omits DNS queries."""
+def build_operation(plan: Plan, names: Mapping[str, str] | None) -> Operation:
+    """Build the agent operation for one pod. `names` maps regions to the name to query; None omits DNS queries."""
     batches: list[dict[str, Any]] = []
     if names is not None:
         servers = [[str(region.dns_address), DNS_PORT, names[region.name]] for region in plan.regions]
@@ -80,14 +76,7 @@ def build_operations(plan: Plan, names: Mapping[str, str] | None) -> list[Operat
     if plan.egress:
         target = [str(plan.egress.address), plan.egress.port, ""]
         batches.append({"kind": "line", "targets": [target], "timeout": TIMEOUT_S})
-    return [{"op": "probe", "batches": batches}]
-
-
-def _run(cluster: Cluster, pod: ProbePod, plan: list[Operation]) -> AgentRun:
-    run = run_agent(cluster, pod.namespace, pod.name, plan, control=pod.control)
-    if "error" in run.operations[0]:
-        raise ProbeError(f"{pod.identity}: {run.operations[0]['error']}")
-    return run
+    return {"op": "probe", "batches": batches}
 
 
 def read_services(

@@ -7,11 +7,11 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FibRoute, Forwarding, Gap, NetworkDevice
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan
-from meshproof.probes.runtime.agent_client import run_agent
+from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.agent_client import run_without_control
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows
@@ -34,14 +34,10 @@ def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -
     hosts, shared = probe_set.on_hosts(), {region: SharedTable[FibRoute]() for region in mesh.regions}
     if not hosts:
         gaps += (Gap(region, "kernel routes", "no host network probe pod") for region in mesh.regions)
-    for pod, result in mesh.each(
-        hosts, lambda pod: pod.region, lambda cluster, pod: _read_node(cluster, pod, shared[pod.region], table)
-    ):
-        if isinstance(result, ProbeError):
-            gaps.append(Gap.of_node(pod.region, pod.node, "kernel routes", result))
-        else:
-            routes.append(((pod.region, pod.node), result[0]))
-            links += result[1]
+    results = mesh.each(hosts, lambda pod: pod.region, lambda api, pod: _read_node(api, pod, shared[pod.region], table))
+    for pod, (buckets, devices) in node_results(results, gaps, "kernel routes"):
+        routes.append(((pod.region, pod.node), buckets))
+        links += devices
     return Forwarding(collect_rows(routes, lambda route: route.prefix), tuple(links), gaps=tuple(gaps))
 
 
@@ -56,9 +52,7 @@ def _read_node(
 ) -> tuple[Buckets[FibRoute], list[NetworkDevice]]:
     known = shared.known()
     operation = READ_DEVICES | {"table": table, "known": known}
-    result = run_agent(cluster, pod.namespace, pod.name, [operation]).operations[0]
-    if "error" in result:
-        raise ProbeError(f"{pod.identity}: {result['error']}")
+    result = run_without_control(cluster, pod, operation)
     routes = shared.read(known, result["rows"], partial(parse_route_rows, pod.region, pod.node))
     return routes, list(read_links(pod.region, pod.node, result))
 

@@ -22,8 +22,13 @@ from meshproof.model.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKi
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.observers.database_pods import MemberPod
-from meshproof.probes.observers.tls.certificates import describe_certificates, forged_credential
-from meshproof.probes.observers.tls.handshakes import HTTP2_PREFACE, HTTP2_SETTINGS, ClientCredential
+from meshproof.probes.observers.tls.certificates import (
+    HTTP2_PREFACE,
+    HTTP2_SETTINGS,
+    ClientCredential,
+    describe_certificates,
+    forged_credential,
+)
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet

@@ -1,19 +1,35 @@
-"""Convert X.509 certificates to facts, fingerprint private keys, and forge credentials for negative tests."""
+"""Verify X.509 certificates and convert them to facts, and test TLS servers with the agent's handshakes.
 
+Private keys are only fingerprinted. Negative tests use forged credentials.
+"""
+
+import base64
+import hashlib
 import re
-from collections.abc import Callable, Sequence
-from ipaddress import IPv4Address
-from typing import TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from ipaddress import IPv4Address, ip_address
+from typing import Any, TypeVar
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshproof.certificates import certificate_pem, key_pem, named, new_key
-from meshproof.model.facts import Certificate
-from meshproof.probes.observers.tls.handshakes import ClientCredential, is_signed_by
+from meshproof.model.facts import Certificate, DatastoreCertificate
+from meshproof.probes.runtime.agent_client import Operation
+
+TIMEOUT_S = 10.0
+ALERT_TIMEOUT_S = 0.7
+"""Seconds, in addition to the RTT, to wait for a rejection after the handshake."""
+
+HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
+"""The client connection preface with empty SETTINGS (RFC 9113, 3.4). A server that accepts it sends SETTINGS."""
+
+HTTP2_SETTINGS = 4
 
 PRIVATE_KEY = "PRIVATE KEY-----"
 """The end of the PEM header of every private key type."""
@@ -21,6 +37,211 @@ PRIVATE_KEY = "PRIVATE KEY-----"
 _KEY = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*?-----END \1PRIVATE KEY-----", re.DOTALL)
 
 T = TypeVar("T", bound=x509.ExtensionType)
+
+
+@dataclass(frozen=True)
+class ClientCredential:
+    """A client certificate and key in PEM. The key must never appear in an argv, log, fact or report."""
+
+    certificate: str
+    key: str
+
+
+def self_signed_credential(common_name: str) -> ClientCredential:
+    """Create a self-signed certificate, valid for one hour, that no server should trust."""
+    key, name = new_key(), named(common_name)
+    certificate = certificate_pem(name, key, name, key, x509.SubjectAlternativeName([x509.DNSName(common_name)]))
+    return ClientCredential(certificate.decode("ascii"), key_pem(key).decode("ascii"))
+
+
+@dataclass(frozen=True)
+class TlsTarget:
+    """A TLS server to probe.
+
+    Attributes:
+        name: the SNI hostname.
+        plain: connect without TLS.
+        credential: the client certificate for mTLS.
+        request: sent after the handshake.
+        protocols: offered by ALPN.
+    """
+
+    address: IPv4Address
+    port: int
+    name: str
+    plain: bool = False
+    credential: ClientCredential | None = None
+    request: bytes = HTTP2_PREFACE
+    protocols: tuple[str, ...] = ("h2", "http/1.1")
+
+
+def tls_operation(targets: list[TlsTarget]) -> Operation:
+    """Build the agent operation that probes all targets concurrently."""
+    return {
+        "op": "tls",
+        "timeout": TIMEOUT_S,
+        "alert_timeout": ALERT_TIMEOUT_S,
+        "targets": [
+            {
+                "address": str(target.address),
+                "port": target.port,
+                "name": target.name,
+                "plain": target.plain,
+                "certificate": target.credential.certificate if target.credential else None,
+                "key": target.credential.key if target.credential else None,
+                "protocols": list(target.protocols),
+                "request": base64.b64encode(target.request).decode("ascii"),
+            }
+            for target in targets
+        ],
+    }
+
+
+def classify_handshake(result: dict[str, Any]) -> tuple[bool | None, str]:
+    """Return (accepted, detail) for a handshake result; `accepted` is None if undetermined.
+
+    An HTTP response other than 400, 401 or 403 counts as accepted; a TLS alert or a closed connection as rejected.
+    """
+    if result["outcome"] != "open":
+        return None, f"TCP {result['outcome']}: {result.get('detail', '')}"
+    if "alert" in result:
+        return False, str(result["alert"])
+    received = base64.b64decode(result.get("response", ""))
+    if received[3:4] == bytes([HTTP2_SETTINGS]):
+        return True, "HTTP/2 response"
+    if received.startswith(b"HTTP/1."):
+        line = received.split(b"\r\n")[0].decode("ascii", "replace")
+        return line.split()[1:2] not in (["400"], ["401"], ["403"]), line
+    if received[:1] == b"\x15":
+        return False, "TLS alert"
+    if result.get("closed"):
+        return False, result.get("detail") or "connection closed"
+    return None, result.get("detail") or "connected, but no response"
+
+
+@dataclass(frozen=True)
+class CertificateCheck:
+    """A server certificate's SANs, issuer (RFC 4514), expiry (ISO 8601) and verification result."""
+
+    names: tuple[str, ...]
+    issuer: str
+    not_after: str
+    problem: str
+    verified: bool | None
+    out_of_date: bool
+
+    def of_datastore(self, region: str, seen_from: str, host: str) -> DatastoreCertificate:
+        """Return the result as a fact about the datastore of `region`."""
+        return DatastoreCertificate(region, seen_from, host, **vars(self))
+
+
+def presented_chain(result: Mapping[str, Any]) -> list[bytes] | None:
+    """Return the certificates of a handshake result (DER, leaf first); None if the result does not list them."""
+    return [base64.b64decode(encoded) for encoded in result["chain"]] if "chain" in result else None
+
+
+def verify_certificate(
+    der: bytes, name: str, trusted: list[x509.Certificate], chain: Sequence[bytes] | None = ()
+) -> CertificateCheck:
+    """Verify a server certificate's chain, hostname and validity period.
+
+    Args:
+        der: the server's certificate.
+        name: the hostname or IP address that clients verify.
+        trusted: the trust anchors.
+        chain: the presented chain (DER). If None, an unknown issuer may be an intermediate CA and is inconclusive.
+
+    Raises:
+        ValueError: a certificate is malformed.
+    """
+    certificate = x509.load_der_x509_certificate(der)
+    names = _sans(certificate)
+    chain_error = _chain_error(
+        certificate, trusted, [x509.load_der_x509_certificate(encoded) for encoded in chain or ()]
+    )
+    problem = "; ".join(filter(None, (chain_error, _hostname_error(names, name), _validity_error(certificate))))
+    undecided = chain is None and problem == chain_error and all(ca.subject != certificate.issuer for ca in trusted)
+    return CertificateCheck(
+        names,
+        certificate.issuer.rfc4514_string(),
+        certificate.not_valid_after_utc.isoformat(),
+        problem,
+        None if undecided else not problem,
+        bool(_validity_error(certificate)),
+    )
+
+
+def _sans(certificate: x509.Certificate) -> tuple[str, ...]:
+    if (names := _extension(certificate, x509.SubjectAlternativeName)) is None:
+        return ()
+    addresses = (str(address) for address in names.get_values_for_type(x509.IPAddress))
+    return (*names.get_values_for_type(x509.DNSName), *addresses)
+
+
+def _chain_error(
+    certificate: x509.Certificate, trusted: list[x509.Certificate], presented: list[x509.Certificate], depth: int = 0
+) -> str:
+    """Return why no path leads to a trust anchor (RFC 5280, 6.1, without name constraints); "" if one does.
+
+    The verifier of `cryptography` enforces the Web PKI profile, which private CAs need not follow.
+    """
+    problems = [
+        _validity_error(ca) for ca in trusted if is_signed_by(certificate, ca) and (not depth or _may_issue(ca, depth))
+    ]
+    issuers = [ca for ca in presented if _may_issue(ca, depth) and is_signed_by(certificate, ca)]
+    rest = [ca for ca in presented if ca not in issuers]
+    problems += [_validity_error(ca) or _chain_error(ca, trusted, rest, depth + 1) for ca in issuers]
+    issuer = certificate.issuer.rfc4514_string()
+    return min(problems, default=f"not signed by any of {len(trusted)} trusted CAs (issuer: {issuer})")
+
+
+def _may_issue(ca: x509.Certificate, intermediates_below: int) -> bool:
+    if (constraints := _extension(ca, x509.BasicConstraints)) is None:
+        return False
+    return constraints.ca and (constraints.path_length is None or constraints.path_length >= intermediates_below)
+
+
+def is_signed_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
+    """Return whether issuer name and signature match. Validity and constraints are not checked."""
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _hostname_error(names: tuple[str, ...], name: str) -> str:
+    _, _, parent = name.partition(".")
+    if name in names or (parent and not _is_address(name) and f"*.{parent}" in names):
+        return ""
+    return f"not valid for {name}"
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True
+
+
+def _validity_error(certificate: x509.Certificate) -> str:
+    now, subject = datetime.now(UTC), certificate.subject.rfc4514_string()
+    if now > certificate.not_valid_after_utc:
+        return f"{subject} expired at {certificate.not_valid_after_utc.isoformat()}"
+    if now < certificate.not_valid_before_utc:
+        return f"{subject} is not valid before {certificate.not_valid_before_utc.isoformat()}"
+    return ""
+
+
+def load_certificates(pem: str) -> list[x509.Certificate]:
+    """Parse all certificates in a PEM text, ignoring other content. Raises ValueError if one is malformed."""
+    return x509.load_pem_x509_certificates(pem.encode()) if "BEGIN CERTIFICATE" in pem else []
+
+
+def fingerprint(certificate: x509.Certificate) -> str:
+    """Return the certificate's SHA-256 fingerprint in hexadecimal."""
+    return certificate.fingerprint(hashes.SHA256()).hex()
 
 
 def describe_certificates(
@@ -71,7 +292,7 @@ def _describe(certificate: x509.Certificate, known: Sequence[x509.Certificate]) 
         subject=_common_name(certificate.subject),
         issuer=_common_name(certificate.issuer),
         serial=f"{certificate.serial_number:x}",
-        fingerprint=certificate.fingerprint(hashes.SHA256()).hex(),
+        fingerprint=fingerprint(certificate),
         key=_fingerprint(certificate.public_key()),
         issuer_key=next((_fingerprint(other.public_key()) for other in known if is_signed_by(certificate, other)), ""),
         not_before=certificate.not_valid_before_utc,
@@ -97,7 +318,5 @@ def _common_name(name: x509.Name) -> str:
 
 
 def _fingerprint(key: PublicKeyTypes) -> str:
-    digest = hashes.Hash(hashes.SHA256())
-    der = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    digest.update(key.public_bytes(*der))
-    return digest.finalize().hex()
+    der = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(der).hexdigest()

@@ -13,8 +13,7 @@ from meshproof.model.fleet import Capability
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.tls.authentication import observe_authentication
-from meshproof.probes.observers.tls.certificates import describe_certificates
-from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.observers.tls.certificates import describe_certificates, load_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets, read_ca_bundle
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, database_exec_rules

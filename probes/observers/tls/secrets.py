@@ -19,8 +19,12 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, MountedFile, SecretEntry
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.observers.database_pods import MemberPod, list_members
-from meshproof.probes.observers.tls.certificates import PRIVATE_KEY, describe_certificates, key_fingerprint
-from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.observers.tls.certificates import (
+    PRIVATE_KEY,
+    describe_certificates,
+    key_fingerprint,
+    load_certificates,
+)
 from meshproof.probes.runtime.mesh import Mesh
 
 FILES_SCRIPT = r"""

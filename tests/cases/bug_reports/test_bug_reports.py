@@ -18,8 +18,9 @@ from meshproof.model import facts
 from meshproof.model.fleet import Fleet
 from meshproof.probes.database.cockroachdb import statements
 from meshproof.probes.observers.cilium import addressing, federation, forwarding, health, kvstore, settings
-from meshproof.probes.observers.cilium.api import AgentPod, CliOutput
+from meshproof.probes.observers.cilium.api import CliOutput
 from meshproof.probes.observers.observer import families
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.provision.cloud.aws_facts import parse_networks
 from meshproof.storage.facts import facts_file, read_facts
 from tests.cases.harness import ROOT, judge, plan_of, read_case

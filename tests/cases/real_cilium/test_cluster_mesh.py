@@ -14,10 +14,11 @@ from meshproof.analysis.parsers import cilium
 from meshproof.analysis.parsers.kvstoremesh import parse_troubleshoot
 from meshproof.model.facts import GlobalService
 from meshproof.probes.observers.cilium import health
-from meshproof.probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput
+from meshproof.probes.observers.cilium.api import TIMED_OUT, CliOutput
 from meshproof.probes.observers.cilium.federation import remote_cluster
 from meshproof.probes.observers.cilium.forwarding import read_tunnels
 from meshproof.probes.observers.cilium.kvstore import classify_access
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.provision.addons.cilium import wait_for_mesh
 from tests.cases.bug_reports.test_bug_reports import Recording
 

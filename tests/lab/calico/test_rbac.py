@@ -10,7 +10,7 @@ from meshproof.kube.errors import ApiError
 from meshproof.lab.topology import aws_calico
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes import preflight
-from meshproof.probes.runtime.errors import MissingPermissions
+from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, OTHER_POLICIES
 

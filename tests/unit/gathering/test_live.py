@@ -18,8 +18,8 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.probes import preflight
+from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.errors import ProvisionError

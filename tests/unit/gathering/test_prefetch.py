@@ -6,8 +6,7 @@ from threading import Barrier, Event
 
 import pytest
 
-from meshproof.gathering.cache import FactCache
-from meshproof.gathering.prefetch import Prefetch, needed_families
+from meshproof.gathering.cache import FactCache, Prefetch, needed_families
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Inventory, ProbeOutcome

@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from meshproof.probes.observers.tls.handshakes import ClientCredential
+from meshproof.probes.observers.tls.certificates import ClientCredential
 
 PEM = serialization.Encoding.PEM
 

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from meshproof.probes.observers.tls.handshakes import self_signed_credential
+from meshproof.probes.observers.tls.certificates import self_signed_credential
 
 REQUEST = b"hello"
 

@@ -8,9 +8,9 @@ import pytest
 
 from meshproof.model.facts import CrossRegionRead
 from meshproof.model.facts.gap import Repetition
-from meshproof.probes.database import large_rows
+from meshproof.probes.database import rows as large_rows
 from meshproof.probes.database.interface import DatabaseError
-from meshproof.probes.database.large_rows import ROW_BYTES, probe_large_rows
+from meshproof.probes.database.rows import ROW_BYTES, probe_large_rows
 from meshproof.probes.observers.formation import database
 
 TIMED_OUT = "write failed: timed out"

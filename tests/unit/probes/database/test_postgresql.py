@@ -10,7 +10,8 @@ from meshproof.model.fleet import Capability, ClusterHandle, DatabaseAccess, Fle
 from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.members import MemberCache
-from meshproof.probes.database.postgresql import connect, observation, patroni
+from meshproof.probes.database.postgresql import observation, patroni
+from meshproof.probes.database.postgresql.adapter import PostgreSQL
 from meshproof.probes.runtime.clocks import estimate_clock_offset
 from tests.topologies import aws_calico
 
@@ -71,7 +72,7 @@ def database(responses, pods=()):
     plan = aws_calico("unit").plan
     handles = tuple(ClusterHandle(region, "unused", region) for region in REGIONS)
     fleet = Fleet(plan, "test", handles, frozenset(Capability), database=DatabaseAccess("root", "ca.crt"))
-    adapter = connect(fleet, None, MemberCache(plan, lambda _: pods))
+    adapter = PostgreSQL(fleet, None, MemberCache(plan, lambda _: pods))
 
     def request(member, path):
         body = responses.get((member.name, path))

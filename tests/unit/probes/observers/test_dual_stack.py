@@ -12,7 +12,7 @@ from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.model.facts import Inventory, PeerKind, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
-from meshproof.probes.observers.policy.ipv6 import merge_families, probe_ipv6
+from meshproof.probes.observers.policy.enforcement import merge_families, probe_ipv6
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.pods import PolicyPod
 from meshproof.probes.observers.reachability.matrix import observe_reachability

@@ -18,13 +18,13 @@ from meshproof.model.fleet import ClusterHandle
 from meshproof.probes.runtime.agent_bundle import _compile_program
 from meshproof.probes.runtime.agent_client import (
     COMMAND,
+    AgentCrashed,
     agent_program,
     column,
     framed,
     read_result,
     run_agent,
 )
-from meshproof.probes.runtime.errors import AgentCrashed
 
 WITHIN = timedelta(seconds=5)
 POD = "/api/v1/namespaces/meshproof/pods/alpha"

@@ -11,8 +11,8 @@ from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.model.fleet import Capability, PodSettings
 from meshproof.model.plan import Cni
 from meshproof.probes import preflight
+from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime import deploy, rbac
-from meshproof.probes.runtime.errors import MissingPermissions
 from meshproof.probes.runtime.probe_pods import ProbePod
 from tests.topologies import vary
 

@@ -6,7 +6,7 @@ import pytest
 
 from meshproof.kube.errors import ApiError
 from meshproof.model.fleet import ClusterIdentity
-from meshproof.probes.runtime.identity import identify_clusters
+from meshproof.probes.preflight import identify_clusters
 
 
 @pytest.mark.parametrize(

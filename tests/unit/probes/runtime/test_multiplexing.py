@@ -11,8 +11,7 @@ import pytest
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import DeadlineExceeded
-from meshproof.probes.runtime.agent_client import MULTIPLEX_COMMAND, run_agent
-from meshproof.probes.runtime.errors import AgentCrashed
+from meshproof.probes.runtime.agent_client import MULTIPLEX_COMMAND, AgentCrashed, run_agent
 
 WITHIN = timedelta(seconds=30)
 WATCH = {"op": "watch", "targets": [], "names": [], "dns_every": 1, "timeout": 1, "interval": 0.05}

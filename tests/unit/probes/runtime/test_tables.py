@@ -13,8 +13,9 @@ from meshproof.analysis.parsers.cilium import parse_identities, parse_ipcache, p
 from meshproof.kube.errors import ExecFailed
 from meshproof.probes.agent.digests import reduce_rows
 from meshproof.probes.observers.calico.routing import observe_routing
-from meshproof.probes.observers.cilium.api import AgentPod, Table, query_agents
+from meshproof.probes.observers.cilium.api import Table, query_agents
 from meshproof.probes.observers.cilium.forwarding import map_commands
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.tables import BUCKET_END, SharedTable, reducing_command
 from tests.topologies import SAMPLES
 from tests.unit.probes.replayed_mesh import ReplayedMesh

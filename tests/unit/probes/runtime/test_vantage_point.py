@@ -17,7 +17,7 @@ import pytest
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.fleet import VantageKind, VantagePoint
-from meshproof.probes.runtime.errors import AgentCrashed
+from meshproof.probes.runtime.agent_client import AgentCrashed
 from meshproof.probes.runtime.vantage_point import command_line, connect_from_runner, run, run_agent_at
 
 WITHIN = timedelta(seconds=20)

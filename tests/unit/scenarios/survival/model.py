@@ -42,7 +42,7 @@ from meshproof.model.facts.operation import (
 )
 from meshproof.model.fleet import DatabaseAccess, Fleet, OutageMode
 from meshproof.model.plan import Budgets, OutageSettings
-from meshproof.probes.database.cockroachdb import CockroachDB
+from meshproof.probes.database.cockroachdb.adapter import CockroachDB
 from meshproof.probes.database.interface import DatabaseError, EngineTimings, OperationResponse, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.scenarios.survival.monitor import MonitorSamples

@@ -12,7 +12,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
-from meshproof.probes.database.cockroachdb import CockroachDB
+from meshproof.probes.database.cockroachdb.adapter import CockroachDB
 from meshproof.probes.database.members import MemberCache
 from meshproof.provision.pki import CertificateAuthority, node_certificate_sans
 from tests.topologies import aws_calico

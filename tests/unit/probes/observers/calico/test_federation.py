@@ -16,7 +16,7 @@ from meshproof.probes.observers.calico.federation import (
     verify_api_certificate,
 )
 from meshproof.probes.observers.calico.services import BACKING_LABEL, FEDERATED, SELECTOR, SLICES, observe_services
-from meshproof.probes.observers.tls.handshakes import self_signed_credential
+from meshproof.probes.observers.tls.certificates import self_signed_credential
 from meshproof.probes.runtime.deploy import OWNED
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 

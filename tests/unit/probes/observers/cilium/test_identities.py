@@ -8,7 +8,7 @@ import pytest
 from meshproof.analysis.parsers.cilium import ListedIdentity
 from meshproof.model.plan import mesh_name
 from meshproof.model.verdict import Outcome
-from meshproof.probes.observers.cilium.identities import missing_identities
+from meshproof.probes.observers.cilium.federation import missing_identities
 from meshproof.suites.routing.test_sync import test_identities_are_synchronized
 from tests.unit.analysis.cilium_world import perfect_cilium
 

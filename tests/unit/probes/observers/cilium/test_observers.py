@@ -25,14 +25,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.probes.observers.cilium.addressing import read_blocks, read_pools
-from meshproof.probes.observers.cilium.api import (
-    AgentPod,
-    CliOutput,
-    find_agent,
-    list_agents,
-    query_agent,
-    split_outputs,
-)
+from meshproof.probes.observers.cilium.api import CliOutput, find_agent, list_agents, query_agent, split_outputs
 from meshproof.probes.observers.cilium.components import read_datapath
 from meshproof.probes.observers.cilium.federation import observe_federation, unsynced_clusters
 from meshproof.probes.observers.cilium.forwarding import effective_routes, map_commands, read_tunnels
@@ -51,8 +44,9 @@ from meshproof.probes.observers.control_plane.global_service import (
 )
 from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.policy.remote_endpoints import read_identities
-from meshproof.probes.observers.tls.handshakes import self_signed_credential
+from meshproof.probes.observers.tls.certificates import self_signed_credential
 from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.scenarios.control_plane_outage import in_ipcache
 from meshproof.scenarios.global_service import GlobalServiceScenario

@@ -11,10 +11,10 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.quantity import pod_requests
-from meshproof.probes.observers.formation.capacity import read_node_capacities
 from meshproof.probes.observers.formation.workloads import (
     observe_database_workloads,
     read_budgets,
+    read_node_capacities,
     read_pods,
     read_stateful_sets,
 )

@@ -15,10 +15,10 @@ from meshproof.model.fleet import Capability
 from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy import enforcement, flows
-from meshproof.probes.observers.policy.admission import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
 from meshproof.probes.observers.policy.endpoints import _in_cluster
 from meshproof.probes.observers.policy.enforcement import observe_enforcement
 from meshproof.probes.observers.policy.flows import TrialBatch
+from meshproof.probes.observers.policy.kinds import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
 from meshproof.probes.observers.policy.objects import observe_policies, read_policies
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.port_scan import SweepResults

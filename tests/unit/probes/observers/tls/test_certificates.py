@@ -4,8 +4,7 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from meshproof.probes.observers.tls.certificates import key_fingerprint
-from meshproof.probes.observers.tls.handshakes import load_certificates, verify_certificate
+from meshproof.probes.observers.tls.certificates import key_fingerprint, load_certificates, verify_certificate
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 ROOT, ISSUER = CertificateAuthority("root"), CertificateAuthority("issuer")

@@ -22,8 +22,12 @@ from meshproof.probes.observers.tls.authentication import (
     parse_handshake,
     parse_login,
 )
-from meshproof.probes.observers.tls.certificates import describe_certificates, forged_credential, key_fingerprint
-from meshproof.probes.observers.tls.handshakes import load_certificates
+from meshproof.probes.observers.tls.certificates import (
+    describe_certificates,
+    forged_credential,
+    key_fingerprint,
+    load_certificates,
+)
 from meshproof.probes.observers.tls.observer import mark_ca_keys
 from meshproof.probes.observers.tls.secrets import FILES_SCRIPT, parse_files, read_secrets
 from tests.unit.probes.certificate_authority import CertificateAuthority

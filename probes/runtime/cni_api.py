@@ -1,13 +1,28 @@
-"""Find Calico's API group, resources and calico-node pods in a cluster."""
+"""Find Calico's API group, resources and calico-node pods in a cluster, and the namespace of Cilium."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError
-from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES
+from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES, CILIUM_NAMESPACE
 
 STORED_GROUP, SERVED_GROUP = CALICO_GROUPS
 VERSIONS = {STORED_GROUP: "v1", SERVED_GROUP: "v3"}
 CALICO_NODE_SELECTOR = "k8s-app=calico-node"
 CONTAINER = "calico-node"
+
+AGENT_SELECTOR = "k8s-app=cilium"
+
+
+@dataclass(frozen=True)
+class AgentPod:
+    """The calico-node or cilium pod of a node."""
+
+    region: str
+    node: str
+    pod: KubeObject
 
 
 def served_groups(cluster: Cluster) -> set[str]:
@@ -42,7 +57,25 @@ def calico_node_pods(cluster: Cluster) -> list[KubeObject]:
     ]
 
 
+def calico_agents(cluster: Cluster) -> list[AgentPod]:
+    """List the running calico-node pods with their nodes. Raises ApiError."""
+    return [AgentPod(cluster.region, pod["spec"]["nodeName"], pod) for pod in calico_node_pods(cluster)]
+
+
 def calico_namespace(cluster: Cluster) -> str | None:
     """Return the namespace of calico-node, or None if it is not running. Raises ApiError."""
     namespaces = {pod["metadata"]["namespace"] for pod in calico_node_pods(cluster)}
     return next((namespace for namespace in CALICO_NAMESPACES if namespace in namespaces), None)
+
+
+def cilium_namespace(cluster: Cluster) -> str:
+    """Return the namespace of the Cilium agents, or the default if there are none. Raises ApiError."""
+    with suppress_status(HTTPStatus.NOT_FOUND):
+        return namespace_of_agents(cluster.items("/api/v1/pods", labelSelector=AGENT_SELECTOR))
+    return CILIUM_NAMESPACE
+
+
+def namespace_of_agents(pods: Iterable[KubeObject]) -> str:
+    """Return the namespace of the agents among labelled pods. Any tenant can copy the label, but not hostNetwork."""
+    namespaces = {str(pod["metadata"]["namespace"]) for pod in pods if pod["spec"].get("hostNetwork")}
+    return CILIUM_NAMESPACE if CILIUM_NAMESPACE in namespaces else min(namespaces, default=CILIUM_NAMESPACE)

@@ -1,35 +1,81 @@
-"""Write a large row in each region and read it in the next (NET-MTU-010).
+"""Write rows in one region and read them in others.
 
-Unlike a small statement, such a row needs full-size packets between client, leaseholder and replicas, so it exposes
-PMTU black holes.
+A small row is committed in each region and immediately read in all others (DB-FORM-011). A large row is written in each
+region and read in the next (NET-MTU-010). Unlike a small statement, such a row needs full-size packets between client,
+leaseholder and replicas, so it exposes PMTU black holes.
 """
-
-from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from uuid import UUID, uuid4
 
+from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import CrossRegionRead
 from meshproof.model.facts.gap import Repetition
 from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.session import SqlSession
 
-if TYPE_CHECKING:  # psycopg is slow to load, and every process imports the observers
-    from meshproof.probes.database.session import SqlSession
+TABLES = {"small_rows": "id uuid PRIMARY KEY", "large_rows": "id INT8 PRIMARY KEY, content TEXT NOT NULL"}
+"""The columns of each table."""
+_WRITE_SMALL, _READ_SMALL = "INSERT INTO small_rows VALUES (%s)", "SELECT 1 FROM small_rows WHERE id = %s"
 
 ROW_BYTES, FIRST_ROW_BYTES = 4 << 20, 1 << 20
 """The smaller row suffices if it takes no more than its share of `TIMEOUT`."""
 
 CONTROL_BYTES = 16
 
-TABLE, COLUMNS = "large_rows", "id INT8 PRIMARY KEY, content TEXT NOT NULL"
 TIMEOUT = timedelta(seconds=15)
-_WRITE, _READ = f"INSERT INTO {TABLE} VALUES (%s, %s)", f"SELECT content FROM {TABLE} WHERE id = %s"  # noqa: S608
+_WRITE_LARGE, _READ_LARGE = "INSERT INTO large_rows VALUES (%s, %s)", "SELECT content FROM large_rows WHERE id = %s"
+
+
+def probe_small_rows(
+    regions: Sequence[str], sessions: Mapping[str, SqlSession], errors: MutableMapping[str, str]
+) -> Iterator[CrossRegionRead]:
+    """Yield one result per ordered pair of regions. `TABLES` must exist.
+
+    Args:
+        regions: all region names.
+        sessions: the open sessions by region.
+        errors: the error of each region without a session. Write errors are added to it.
+    """
+    for source in regions:
+        row, others = uuid4(), [region for region in regions if region != source]
+        if source not in errors:
+            try:
+                sessions[source].query(_WRITE_SMALL, (row,), within=TIMEOUT)
+            except DatabaseError as error:
+                errors[source] = str(error)
+        acknowledged = time.monotonic()
+        if source in errors:
+            yield from (
+                CrossRegionRead(source, other, None, detail=f"write failed: {errors[source]}") for other in others
+            )
+            continue
+        read = partial(_read_row, sessions, errors, row, source, acknowledged)
+        yield from (result for _, result in map_concurrently(read, others))
+
+
+def _read_row(
+    sessions: Mapping[str, SqlSession],
+    errors: Mapping[str, str],
+    row: UUID,
+    source: str,
+    acknowledged: float,
+    region: str,
+) -> CrossRegionRead:
+    if region not in sessions:
+        return CrossRegionRead(source, region, None, detail=f"read failed: {errors[region]}")
+    try:
+        rows = sessions[region].query(_READ_SMALL, (row,), within=TIMEOUT)
+    except DatabaseError as error:
+        return CrossRegionRead(source, region, None, detail=f"read failed: {error}")
+    return CrossRegionRead(source, region, bool(rows), time.monotonic() - acknowledged)
 
 
 def probe_large_rows(
@@ -38,7 +84,7 @@ def probe_large_rows(
     connect: Callable[[str], SqlSession],
     small: Sequence[CrossRegionRead],
 ) -> Iterator[CrossRegionRead]:
-    """Yield one result per writing region. TABLE must exist.
+    """Yield one result per writing region. `TABLES` must exist.
 
     Args:
         regions: all region names.
@@ -72,12 +118,12 @@ def _repeat(first: CrossRegionRead, connect: Callable[[str], SqlSession]) -> Cro
 def _probe_row(source: str, target: str, sessions: Mapping[str, SqlSession], size: int) -> CrossRegionRead:
     key, content = secrets.randbits(31), secrets.token_hex(size // 2)
     try:
-        _session(sessions, source).query(_WRITE, (key, content), within=TIMEOUT)
+        _session(sessions, source).query(_WRITE_LARGE, (key, content), within=TIMEOUT)
     except DatabaseError as error:
         return CrossRegionRead(source, target, None, None, f"write failed: {error}", size)
     written = time.monotonic()
     try:
-        rows = _session(sessions, target).query(_READ, (key,), within=TIMEOUT)
+        rows = _session(sessions, target).query(_READ_LARGE, (key,), within=TIMEOUT)
     except DatabaseError as error:
         return CrossRegionRead(source, target, None, None, f"read failed: {error}", size)
     intact = [tuple(row) for row in rows] == [(content,)]
