@@ -23,7 +23,6 @@ from meshproof.probes.observers.observer import families, observe
 from meshproof.probes.observers.policy.pods import uses_every_node
 from meshproof.probes.observers.reachability.idle import open_idle_connections
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
 from meshproof.provision.environment.model import Environment
@@ -241,7 +240,9 @@ def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
 
     def nodes_ready() -> bool:
         nodes_by_region = mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
-        counts = {region: sum(map(is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)}
+        counts = {
+            region: sum(map(deploy.is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)
+        }
         return all(counts.get(region.name, 0) >= region.node_count for region in mesh.fleet.plan.regions)
 
     poll(lambda: environment_ready.done() or nodes_ready(), wait=NODE_POLL_INTERVAL)

@@ -161,22 +161,22 @@ class SqlSession:
         Raises:
             DatabaseError: the statement failed or timed out.
         """
-        self._connection.deadline = time.monotonic() + within.total_seconds()
-        try:
-            cursor = self._connection.execute(text, values or None)
-            return cursor.fetchall() if cursor.description else []
-        except psycopg.Error as error:
-            raise self._database_error(error) from error
+        return self._execute(text, values, within)[1]
 
     def records(self, text: str, *, within: timedelta) -> list[dict[str, Any]]:
         """Like `query`, but key each row by column name, because columns differ between releases."""
+        names, rows = self._execute(text, (), within)
+        return [dict(zip(names, row, strict=True)) for row in rows]
+
+    def _execute(self, text: str, values: tuple[Any, ...], within: timedelta) -> tuple[list[str], Rows]:
         self._connection.deadline = time.monotonic() + within.total_seconds()
         try:
-            cursor = self._connection.execute(text)
+            cursor = self._connection.execute(text, values or None)
             names = [column.name for column in cursor.description or ()]
-            return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()] if names else []
+            return names, cursor.fetchall() if names else []
         except psycopg.Error as error:
-            raise self._database_error(error) from error
+            problem = self._classify_error(error)
+            raise DatabaseError(problem.message, problem.code) from error
 
     def discard(self, text: str, *, within: timedelta) -> OperationResponse:
         """Run a query and drop each row undecoded. Keep only the SQLSTATE of an error, whose text may hold data."""
@@ -215,10 +215,6 @@ class SqlSession:
         if timed_out:
             return SqlFailure("", "timed out; the connection was closed")
         return SqlFailure(error.sqlstate or "", _error_message(error))
-
-    def _database_error(self, error: psycopg.Error) -> DatabaseError:
-        problem = self._classify_error(error)
-        return DatabaseError(problem.message, problem.code)
 
     def _build_response(
         self, problem: SqlFailure | None, read: bool, values: tuple[int, ...] = ()

@@ -1,15 +1,40 @@
-"""Select a cluster's database and describe it. Secrets are not read: a run finds them by their certificates."""
+"""Select a cluster's database, describe it, and propose a least-privilege intent for its network policy.
+
+Secrets are not read: a run finds them by their certificates.
+
+The flows are a fixed baseline. The rules of existing policies are never examined, so that a rule that allows too much
+cannot become intent. Only the pods to which a policy applies decide whether the section is enabled.
+"""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from http import HTTPStatus
+from typing import Any
 
 from meshproof.analysis.parsers.cockroach import try_parse_start
-from meshproof.cli.draft.document import Entries, assumed, estimated, merge, observed
-from meshproof.cli.draft.survey import Survey
+from meshproof.cli.draft.document import Entries, Entry, assumed, estimated, merge, observed
+from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.database import command_of, database_container, select_database_pods
-from meshproof.model.plan import CLUSTERSET_DOMAIN, DatabasePlan
+from meshproof.kube.errors import suppress_status
+from meshproof.model.facts import POSTGRESQL
+from meshproof.model.plan import CLIENT, CLUSTERSET_DOMAIN, DATABASE, DatabasePlan
 from meshproof.probes.observers.formation.discovery import discover_databases
+from meshproof.probes.runtime.cni_api import served_groups
 from meshproof.provision.errors import ProvisionError
+
+CLIENT_LABEL = "app=cockroachdb-client"
+ETCD_PORT = 2379
+
+_POLICIES = (
+    "networking.k8s.io/v1/namespaces/{}/networkpolicies",
+    "policy.networking.k8s.io/v1alpha1/adminnetworkpolicies",
+    "policy.networking.k8s.io/v1alpha2/clusternetworkpolicies",
+    "crd.projectcalico.org/v1/globalnetworkpolicies",
+    "crd.projectcalico.org/v1/namespaces/{}/networkpolicies",
+    "cilium.io/v2/ciliumclusterwidenetworkpolicies",
+    "cilium.io/v2/namespaces/{}/ciliumnetworkpolicies",
+)
+_SUBJECT_FIELDS = ("podSelector", "selector", "endpointSelector", "subject")
 
 
 def read_database(survey: Survey, wanted: Sequence[str]) -> None:
@@ -81,3 +106,67 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
     for name in regions.keys() - found.keys():
         regions[name].problems.append(f"no database pods were found; add {name} to database.namespaces")
     return section
+
+
+def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[dict[str, Any], bool]:
+    """Return the section, and whether a policy in any cluster names the database's label or selects every pod."""
+    survey = next(each for each in regions.values() if each.members)
+    subjects = [words for each in regions.values() if each.members for words in _subjects(each)]
+    region_label = _region_label(regions)
+    labels = sorted(_service_selector(survey).items(), key=lambda label: (label[0] == region_label, label))
+    selected = [label for label in labels if any(words.issuperset(label) for words in subjects)]
+    key, value = (selected or labels)[0]
+    ports = database["ports"].value
+    roles = {
+        DATABASE: observed(f"{key}={value}", "the selector of the headless Service"),
+        CLIENT: assumed(CLIENT_LABEL, "replace it with your clients' label; probe pods get it too"),
+    }
+    allow = [_flow(DATABASE, DATABASE, list(ports.values())), _flow(CLIENT, DATABASE, [ports["sql"], ports["http"]])]
+    if database["engine"].value == POSTGRESQL and (dcs := _dcs_label(survey)):
+        roles["dcs"] = observed(dcs, "the etcd pods of Patroni")
+        allow.append(_flow(DATABASE, "dcs", [ETCD_PORT], same_region=True))
+    label = observed(region_label, "the label of database pods that has their region, if any")
+    return {"roles": roles, "allow": allow, "region_label": label}, bool(selected) or set() in subjects
+
+
+def _flow(source: str, target: str, ports: list[int], **options: bool) -> Entry:
+    return assumed({"from": source, "to": target, "ports": ports, **options}, "baseline")
+
+
+def _subjects(survey: Survey) -> Iterator[set[str]]:
+    """Yield the words in the subject selector of each policy that is cluster-wide or in the database's namespace."""
+    served: set[str] = set()
+    with survey.reading("network policies"):  # RBAC also denies reading a kind that is not served
+        served = served_groups(survey.cluster)
+    for path in (each for each in _POLICIES if each.partition("/")[0] in {*served, "networking.k8s.io"}):
+        with survey.reading("network policies"), suppress_status(HTTPStatus.NOT_FOUND):
+            for policy in survey.cluster.items(f"/apis/{path.format(survey.members[0]['metadata']['namespace'])}"):
+                for spec in (policy.get("spec") or {}, *(policy.get("specs") or ())):
+                    subject = [spec[name] for name in _SUBJECT_FIELDS if name in spec]
+                    if subject:
+                        yield set(re.findall(r"[\w./-]+", str(subject))) - {"all", "matchLabels"}
+
+
+def _service_selector(survey: Survey) -> dict[str, str]:
+    services = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in survey.services}
+    return dict(services[survey.members[0]["metadata"]["namespace"], survey.database["service"].value]["selector"])
+
+
+def _region_label(regions: Mapping[str, Survey]) -> str:
+    """One labelled pod suffices, so that a run reports the others. Kubernetes adds topology labels by itself."""
+    keys = (
+        key
+        for name, survey in regions.items()
+        for pod in survey.members
+        for key, value in labels_of(pod).items()
+        if value == name and "kubernetes.io/" not in key
+    )
+    return min(keys, default="")
+
+
+def _dcs_label(survey: Survey) -> str | None:
+    namespace = survey.members[0]["metadata"]["namespace"]
+    pods = (pod for pod in survey.pods if pod["metadata"]["namespace"] == namespace and "app" in labels_of(pod))
+    return next(
+        (f"app={labels_of(pod)['app']}" for pod in pods if pod["spec"]["containers"][0]["name"] == "etcd"), None
+    )

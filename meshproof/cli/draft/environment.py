@@ -10,10 +10,9 @@ from pathlib import Path
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.cli.draft.cidrs import IPV6_PODS, estimate_cidrs, has_ipv6_pods, read_addresses
 from meshproof.cli.draft.cni import read_cni
-from meshproof.cli.draft.database import database_section, locality_region, read_database
+from meshproof.cli.draft.database import database_section, locality_region, policy_section, read_database
 from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
-from meshproof.cli.draft.policy import policy_section
 from meshproof.cli.draft.survey import K3S_ARGUMENTS, Survey
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster

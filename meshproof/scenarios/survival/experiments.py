@@ -12,7 +12,7 @@ from datetime import timedelta
 from enum import Enum
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.survival.recovery import REGION_LOSS_MODES
+from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import COCKROACHDB, Gap, Outage
 from meshproof.model.fleet import Fleet, OutageMode

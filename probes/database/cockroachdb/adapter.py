@@ -201,7 +201,9 @@ class CockroachDB:
     def _count_live_nodes(self, query: QueryFunction) -> int:
         """Count by the liveness records or, without access to crdb_internal, by the readiness endpoints."""
         with suppress(DatabaseError):
-            if known := [node.live for node in statements.read_nodes(query, _now()) if node.live is not None]:
+            if known := [
+                node.live for node in statements.read_nodes(query, datetime.now(UTC)) if node.live is not None
+            ]:
                 return sum(known)
         return sum(status == console.OK for _, status in self._console.readiness(self._members))
 
@@ -249,7 +251,7 @@ class CockroachDB:
         try:
             with self._status() as (query, cluster):
                 with suppress(DatabaseError):  # the prediction then assumes the worst
-                    nodes = statements.read_nodes(cluster, _now())
+                    nodes = statements.read_nodes(cluster, datetime.now(UTC))
                 placement, _ = _stable_placement(query, cluster, gaps, self.database)
         except DatabaseError as error:
             placement, gaps = (), [Gap.of("", "placement", error, ("placement",))]
@@ -293,7 +295,7 @@ class CockroachDB:
                     within=METRICS_TIMEOUT,
                     wait=rebalancing.POLL_INTERVAL,
                 )
-            nodes = collect("nodes", lambda: statements.read_nodes(cluster, _now()), empty)
+            nodes = collect("nodes", lambda: statements.read_nodes(cluster, datetime.now(UTC)), empty)
             facts = replace(
                 facts,
                 version=version,
@@ -509,7 +511,3 @@ def _query_scalar(query: QueryFunction, statement: str) -> str:
     [row] = query(statement)
     [value] = row.values()
     return str(value)
-
-
-def _now() -> datetime:
-    return datetime.now(UTC)

@@ -52,9 +52,15 @@ from meshproof.probes.observers.cilium.health import (
     success_ages,
 )
 from meshproof.probes.observers.cilium.kvstore import observe_kvstores
-from meshproof.probes.observers.cilium.kvstoremesh import observe_kvstore_clients, troubleshoot
 from meshproof.probes.observers.cilium.services import GLOBAL, observe_services
-from meshproof.probes.observers.cilium.settings import READ_SETTINGS, KvstoreConfig, read_files, read_settings
+from meshproof.probes.observers.cilium.settings import (
+    READ_SETTINGS,
+    KvstoreConfig,
+    observe_kvstore_clients,
+    read_files,
+    read_settings,
+    troubleshoot,
+)
 from meshproof.probes.observers.control_plane.global_service import (
     GlobalTestService,
     create_global_service,

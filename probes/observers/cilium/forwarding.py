@@ -14,9 +14,8 @@ from ipaddress import IPv4Address, IPv4Network
 from meshproof.analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
 from meshproof.kube.cluster import Cluster
 from meshproof.model.cidr import PrefixTable, covers
-from meshproof.model.facts import FibRoute, Forwarding, Gap
-from meshproof.model.facts.routing import FROM_CILIUM_MAPS
 from meshproof.model.facts import FibRoute, Forwarding
+from meshproof.model.facts.routing import FROM_CILIUM_MAPS
 from meshproof.model.facts.shared_rows import (
     RowCollector,
     node_tables,

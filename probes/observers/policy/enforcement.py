@@ -18,15 +18,14 @@ from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import observer
+from meshproof.probes.observers.policy.bypass import probe_node_ports, probe_spoofing
 from meshproof.probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, await_flows, probe_flows, unsent
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.observers.policy.nodeport_bypass import probe_node_ports
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
 from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
 from meshproof.probes.observers.policy.propagation import probe_propagation
-from meshproof.probes.observers.policy.spoofing import probe_spoofing
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
 from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
-from itertools import count
+from itertools import chain, count
 from threading import Lock
 
 from meshproof.analysis.policy.conformance.observed import intent_of
@@ -192,27 +192,20 @@ def start_test_pods(
             gaps.append(Gap.of(test_pod.pod.region, "NodePorts", failure, (NODE_PORTS,)))
     by_pod = {test_pod.pod.identity: test_pod for test_pod in created}
     running = []
-    for outcome in mesh.observe_regions(
-        lambda cluster: deploy.start_when_ready(
-            cluster,
-            [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region],
-            probe_set.run,
-            START_TIMEOUT,
-            partial(listen_in_new_pod, ports=ports),
-        ),
-        gaps,
-        "policy test pods",
-    ).values():
-        for pod, started in outcome:
-            test_pod = by_pod[pod.identity]
-            if isinstance(started, ProbeError):
-                gaps.append(
-                    Gap.of(
-                        pod.region, f"{test_pod.role or 'no-role'} test pod on node {pod.node}", started, node=pod.node
-                    )
-                )
-            else:
-                running.append(replace(test_pod, pod=started[0], listeners=started[1]))
+
+    def start(cluster: Cluster) -> list[tuple[ProbePod, tuple[ProbePod, tuple[tuple[str, int], ...]] | ProbeError]]:
+        pods = [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region]
+        return deploy.start_when_ready(
+            cluster, pods, probe_set.run, START_TIMEOUT, partial(listen_in_new_pod, ports=ports)
+        )
+
+    for pod, started in chain.from_iterable(mesh.observe_regions(start, gaps, "policy test pods").values()):
+        test_pod = by_pod[pod.identity]
+        if isinstance(started, ProbeError):
+            subject = f"{test_pod.role or 'no-role'} test pod on node {pod.node}"
+            gaps.append(Gap.of(pod.region, subject, started, node=pod.node))
+        else:
+            running.append(replace(test_pod, pod=started[0], listeners=started[1]))
     order = {test_pod.pod.identity: index for index, test_pod in enumerate(test_pods)}
     running.sort(key=lambda test_pod: order[test_pod.pod.identity])
     return tuple(running), tuple(gaps)

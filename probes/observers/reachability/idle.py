@@ -7,7 +7,6 @@ from itertools import groupby
 from operator import itemgetter
 
 from meshproof.analysis.reachability.performance import plan_pairs
-from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, HeartbeatSample, IdleConnections, IdleSample, NodePair
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
 from meshproof.probes.observers.observer import Phase, node_results, observer

@@ -6,7 +6,7 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.model.facts import PeerKind, ProbeOutcome
 from meshproof.probes import preflight
 from meshproof.probes.observers.observer import observe
-from meshproof.probes.observers.policy.nodeport_bypass import CLOSED_NODE_PORTS
+from meshproof.probes.observers.policy.bypass import CLOSED_NODE_PORTS
 from meshproof.probes.observers.policy.removal import observe_removal
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.mesh import Mesh

@@ -14,8 +14,7 @@ from meshproof.model.plan import Cni, Encapsulation
 from meshproof.probes.observers.cilium.api import query_agent
 from meshproof.probes.observers.cilium.federation import observe_federation
 from meshproof.probes.observers.cilium.kvstore import read_command, verify_kvstore_certificate, with_config_file
-from meshproof.probes.observers.cilium.kvstoremesh import observe_kvstore_clients
-from meshproof.probes.observers.cilium.settings import read_files, read_settings
+from meshproof.probes.observers.cilium.settings import observe_kvstore_clients, read_files, read_settings
 from meshproof.probes.observers.tls.certificates import self_signed_credential
 from tests.topologies import aws_calico, vary
 from tests.unit.probes.observers.cilium.test_observers import (

@@ -7,9 +7,9 @@ import pytest
 
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
 from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
+from meshproof.probes.observers.policy.bypass import _bypasses, probe_node_ports
 from meshproof.probes.observers.policy.flows import FlowEndpoint, TrialBatch
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.observers.policy.nodeport_bypass import _bypasses, probe_node_ports
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 SQL, OTHER = 26257, 5432

@@ -15,6 +15,7 @@ from meshproof.model.fleet import Capability
 from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy import enforcement, flows
+from meshproof.probes.observers.policy.bypass import SPOOFING_DISABLED
 from meshproof.probes.observers.policy.endpoints import _in_cluster
 from meshproof.probes.observers.policy.enforcement import observe_enforcement
 from meshproof.probes.observers.policy.flows import TrialBatch
@@ -23,7 +24,6 @@ from meshproof.probes.observers.policy.objects import observe_policies, read_pol
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.port_scan import SweepResults
 from meshproof.probes.observers.policy.remote_endpoints import read_network_sets
-from meshproof.probes.observers.policy.spoofing import SPOOFING_DISABLED
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
