@@ -20,6 +20,7 @@ from meshproof.model.suggestions import did_you_mean
 from meshproof.model.suites import SUITES, SuiteError, added_suites
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict, not_applicable, not_tested
+from meshproof.model.yaml_nodes import duplicate_keys
 
 E = TypeVar("E", bound=Enum)
 
@@ -240,22 +241,9 @@ def _read_yaml(path: Path) -> Any:
         loader = _LOADER(stream)
         if (root := loader.get_single_node()) is None:
             return None
-    _reject_duplicate_keys(root, set())
+    for location, _, line, first in duplicate_keys(root):
+        raise CatalogueError(f"line {line}: {location[-1]} is a duplicate key; the first is on line {first}")
     return loader.construct_document(root)
-
-
-def _reject_duplicate_keys(node: yaml.Node, seen: set[yaml.Node]) -> None:
-    """PyYAML keeps the last of two equal keys, which would drop a requirement without a message."""
-    if not isinstance(node, yaml.MappingNode) or node in seen:
-        return
-    seen.add(node)
-    lines: dict[str, int] = {}
-    for key, value in node.value:
-        name, line = str(key.value), key.start_mark.line + 1
-        if name in lines:
-            raise CatalogueError(f"line {line}: {name} is a duplicate key; the first is on line {lines[name]}")
-        lines[name] = line
-        _reject_duplicate_keys(value, seen)
 
 
 def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[Requirement]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from meshproof.analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Waiver
 from meshproof.model.subjects import Location, Place
@@ -163,9 +164,7 @@ def aggregate_results(
         deselected: the checks that the command line excluded.
         nodes: the nodes that are not route reflectors.
     """
-    phases_by_check: dict[str, list[CheckResult]] = {}
-    for phase in phase_results:
-        phases_by_check.setdefault(phase.nodeid, []).append(phase)
+    phases_by_check = grouped((phase.nodeid, phase) for phase in phase_results)
     results: dict[str, list[CheckResult]] = {}
     for check in selected:
         if check.requirement is not None:

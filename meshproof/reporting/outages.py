@@ -59,39 +59,26 @@ def _files(outage: Outage, folder: Path) -> list[Path]:
 
 def history_as_csv(outage: Outage) -> str:
     """Return the history as CSV, in order of invocation. Times are seconds since fault injection."""
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(HEADER)
     origin = outage.at(Milestone.INJECTING) or outage.origin
-    for operation in (*outage.operations, *outage.finals, *outage.rereads, *outage.canaries):
-        values = " ".join(map(str, operation.value or operation.output))
-        times = f"{operation.invoked - origin:.3f}", f"{operation.completed - origin:.3f}"
-        writer.writerow(
-            (
-                *(operation.number, operation.client, operation.region, operation.op_type.value, operation.key, values),
-                *(*times, operation.result.value, operation.node, operation.code, operation.message),
-            )
-        )
-    return text.getvalue()
+    rows = []
+    for op in (*outage.operations, *outage.finals, *outage.rereads, *outage.canaries):
+        request = op.number, op.client, op.region, op.op_type.value, op.key, " ".join(map(str, op.value or op.output))
+        times = f"{op.invoked - origin:.3f}", f"{op.completed - origin:.3f}"
+        rows.append((*request, *times, op.result.value, op.node, op.code, op.message))
+    return _as_csv(HEADER, *rows)
 
 
 def network_as_csv(outage: Outage) -> str:
     """Return the TCP, route and DNS samples as CSV. Times are seconds since fault injection."""
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(NETWORK_HEADER)
     origin = outage.at(Milestone.INJECTING) or outage.origin
-    for sample in sorted(network_samples(outage), key=lambda sample: sample.at):
-        writer.writerow(
-            (
-                f"{sample.at - origin:.3f}",
-                sample.fact.value,
-                sample.region,
-                sample.remote,
-                sample.state.value,
-                sample.detail,
-            )
-        )
+    samples = sorted(network_samples(outage), key=lambda sample: sample.at)
+    rows = ((f"{x.at - origin:.3f}", x.fact.value, x.region, x.remote, x.state.value, x.detail) for x in samples)
+    return _as_csv(NETWORK_HEADER, *rows)
+
+
+def _as_csv(*rows: tuple[object, ...]) -> str:
+    text = io.StringIO()
+    csv.writer(text, lineterminator="\n").writerows(rows)
     return text.getvalue()
 
 

@@ -4,7 +4,7 @@ import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from meshproof.model.formatting import escape_controls, format_list, pluralize
+from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.gate import EXCLUSIONS_LINE, WAIVER_LINE
 from meshproof.reporting.model import Compliance, format_counts
@@ -105,9 +105,7 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
 
 def _coverage(compliance: Compliance) -> Iterator[_Field]:
     rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
-    reasons: dict[str, list[str]] = {}
-    for row in (row for row in rows if not row.unobserved):
-        reasons.setdefault(row.reason, []).append(row.id)
+    reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     yield _Field("Inconclusive", [_group(ids, reason) for reason, ids in reasons.items()], 2, 1, "yellow")
     if unobserved := [row for row in rows if row.unobserved]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)

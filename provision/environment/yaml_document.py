@@ -8,9 +8,9 @@ from typing import Any
 
 import yaml
 
+from meshproof.model.yaml_nodes import duplicate_keys, walk
 from meshproof.provision.environment.errors import EnvironmentFileError, Location, Problem, format_value
 
-MERGE_KEY = "<<"
 SAMPLE = "name:, cni: and regions:; `meshproof init` drafts a file"
 
 _SECRET_KEY = re.compile(
@@ -155,24 +155,8 @@ def _child(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | No
     return None
 
 
-def _walk(root: yaml.MappingNode) -> Iterator[tuple[Location, yaml.Node, yaml.Node]]:
-    """Yield (location, node that gives its line, value node), visiting aliased nodes once."""
-    seen: set[int] = set()
-    pending: list[tuple[Location, yaml.Node, yaml.Node]] = [((), root, root)]
-    while pending:
-        location, mark, node = pending.pop()
-        if id(node) in seen:
-            continue
-        seen.add(id(node))
-        yield location, mark, node
-        if isinstance(node, yaml.MappingNode):
-            pending += [((*location, str(key.value)), key, value) for key, value in node.value]
-        elif isinstance(node, yaml.SequenceNode):
-            pending += [((*location, index), value, value) for index, value in enumerate(node.value)]
-
-
 def _find_secrets(root: yaml.MappingNode) -> Iterator[Problem]:
-    for location, mark, node in _walk(root):
+    for location, mark, node in walk(root):
         if not isinstance(node, yaml.ScalarNode):
             continue
         home = _SECRET_HOMES.get(str(location[0]), "cluster credentials belong in the kubeconfig")
@@ -187,15 +171,6 @@ def _find_secrets(root: yaml.MappingNode) -> Iterator[Problem]:
 
 
 def _find_duplicate_keys(root: yaml.MappingNode) -> Iterator[Problem]:
-    for location, _, node in _walk(root):
-        if not isinstance(node, yaml.MappingNode):
-            continue
-        lines: dict[str, int] = {}
-        for key, value in node.value:
-            name, line = str(key.value), key.start_mark.line + 1
-            if name in lines and name != MERGE_KEY:
-                source = value.value if isinstance(value, yaml.ScalarNode) else None
-                yield Problem(
-                    (*location, name), "is a duplicate key", f"once; the first is on line {lines[name]}", source, line
-                )
-            lines.setdefault(name, line)
+    for location, value, line, first in duplicate_keys(root):
+        source = value.value if isinstance(value, yaml.ScalarNode) else None
+        yield Problem(location, "is a duplicate key", f"once; the first is on line {first}", source, line)

@@ -19,7 +19,7 @@ from meshproof.model.facts import (
     Node,
 )
 from meshproof.model.facts.findings import describe_config, gap_findings
-from meshproof.model.formatting import format_list, missing_region_gaps, pluralize
+from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
@@ -141,10 +141,7 @@ def test_datastores_reject_unauthorized_clients(plan: Plan, federation: Federati
         for trial in federation.trials
         if trial.credential is CredentialKind.REMOTE and trial.allowed
     }
-    attempts: defaultdict[tuple[str, CredentialKind], list[AccessTrial]] = defaultdict(list)
-    for trial in federation.trials:
-        if trial.credential in _UNTRUSTED:
-            attempts[trial.region, trial.credential].append(trial)
+    attempts = grouped(((x.region, x.credential), x) for x in federation.trials if x.credential in _UNTRUSTED)
     violations: list[Finding] = []
     gaps = gap_findings(federation.gaps, "trials")
     examined = 0

@@ -3,6 +3,7 @@
 from collections.abc import Hashable, Iterable
 
 from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, requirement
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.conformance.flows import (
     check_allowed,
     flows_by_intent,
@@ -10,7 +11,6 @@ from meshproof.analysis.policy.conformance.flows import (
     unused_test_pods,
 )
 from meshproof.analysis.policy.conformance.observed import (
-    DNS_PORT,
     DNS_PROTOCOLS,
     ObservedFlow,
     format_protocol_port,

@@ -24,6 +24,7 @@ from meshproof.analysis.policy.conformance.observed import (
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.model import Direction
+from meshproof.analysis.policy.sets import IntervalSet
 from meshproof.model.facts import (
     Enforcement,
     FlowTrial,
@@ -267,10 +268,5 @@ def _describe_sweep(sweep: PortSweep) -> str:
 
 def _port_ranges(ports: Iterable[int]) -> list[str]:
     """Collapse consecutive ports: ["1-21", "8081"]."""
-    runs: list[list[int]] = []
-    for port in sorted(ports):
-        if runs and port == runs[-1][1] + 1:
-            runs[-1][1] = port
-        else:
-            runs.append([port, port])
+    runs = IntervalSet.of((port, port) for port in ports).intervals
     return [str(first) if first == last else f"{first}-{last}" for first, last in runs]

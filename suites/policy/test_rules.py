@@ -14,12 +14,13 @@ from itertools import product
 from typing import Any
 
 from meshproof import Finding, ObjectRef, Plan, Verdict, conclude, gap_findings, not_applicable, requirement
+from meshproof.analysis.policy.cilium import parse_cilium_selector
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.decide import dead_rules
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, World
 from meshproof.analysis.policy.read import world_of
-from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches, parse_label_selector
+from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
 from meshproof.model.facts import Policies, PolicyObject
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts, format_groups, format_values
@@ -256,7 +257,7 @@ def _peers_of(item: PolicyObject, spec: Mapping[str, Any]) -> Iterator[_PeerSele
     for section, side in _SECTIONS.items():
         for number, rule in enumerate(spec.get(section) or ()):
             for selector in (rule or {}).get(side) or ():
-                peer = _PeerSelector(item, section, number + 1, _parse_selector(selector))
+                peer = _PeerSelector(item, section, number + 1, parse_cilium_selector(selector))
                 if not peer.has_prefix(RESERVED):
                     yield peer
 
@@ -264,22 +265,7 @@ def _peers_of(item: PolicyObject, spec: Mapping[str, Any]) -> Iterator[_PeerSele
 def _selects(item: PolicyObject, spec: Mapping[str, Any], pod: Endpoint, labels: Mapping[str, str]) -> bool:
     selector = spec.get("endpointSelector")
     in_scope = item.region == pod.cluster and item.namespace in ("", pod.namespace)
-    return in_scope and selector is not None and matches(_parse_selector(selector), labels)
-
-
-def _parse_selector(document: Mapping[str, Any]) -> Selector:
-    """Parse a selector without Cilium's label source prefixes."""
-    plain = {
-        "matchLabels": {_strip_source(key): value for key, value in (document.get("matchLabels") or {}).items()},
-        "matchExpressions": [
-            each | {"key": _strip_source(each["key"])} for each in document.get("matchExpressions") or ()
-        ],
-    }
-    return parse_label_selector(plain)
-
-
-def _strip_source(key: str) -> str:
-    return key.removeprefix("k8s:").removeprefix("any:")
+    return in_scope and selector is not None and matches(parse_cilium_selector(selector), labels)
 
 
 @requirement("NET-POL-022", needs=["policy"])

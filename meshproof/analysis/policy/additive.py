@@ -8,13 +8,15 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.policy.identity import Identities
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Policy, Protocol
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
-from meshproof.analysis.policy.sets import LAST_PORT
+from meshproof.analysis.policy.sets import LAST_PORT, IntervalSet, dual_stack_set
 from meshproof.model.cidr import IpAddress
+
+Spec = TypeVar("Spec")
 
 PORT_PROTOCOLS = (Protocol.TCP, Protocol.UDP, Protocol.SCTP)
 
@@ -44,6 +46,12 @@ class RulePeers:
     blocks: tuple[IpBlock, ...] = ()
     unresolved: str = ""
     domains: tuple[str, ...] = ()
+
+    @property
+    def addresses(self) -> IntervalSet:
+        """The addresses in the blocks, without their exceptions."""
+        blocks = (dual_stack_set([each.cidr]) - dual_stack_set(each.exceptions) for each in self.blocks)
+        return IntervalSet.of(interval for each in blocks for interval in each.intervals)
 
 
 @dataclass(frozen=True)
@@ -204,10 +212,10 @@ InvalidPolicies: TypeAlias = tuple[tuple[Policy, str], ...]
 
 
 def parse_specs(
-    policies: Iterable[Policy], parse: Callable[[Policy], Iterable[ParsedSpec]]
-) -> tuple[tuple[ParsedSpec, ...], InvalidPolicies]:
+    policies: Iterable[Policy], parse: Callable[[Policy], Iterable[Spec]]
+) -> tuple[tuple[Spec, ...], InvalidPolicies]:
     """Parse each policy and return (specs, invalid policies)."""
-    specs: list[ParsedSpec] = []
+    specs: list[Spec] = []
     invalid: list[tuple[Policy, str]] = []
     for policy in policies:
         try:

@@ -210,7 +210,7 @@ class _SpecParser:
     def _subject(self, spec: Mapping[str, Any]) -> Selector:
         if spec.get("endpointSelector") is None:
             return (equals(NAMESPACE),)  # Cilium rejects such a policy, so it selects nothing.
-        selector = _strip_sources(parse_label_selector(spec["endpointSelector"]))
+        selector = parse_cilium_selector(spec["endpointSelector"])
         if self._namespace:
             return (equals(NAMESPACE, self._namespace), *(each for each in selector if each.key != NAMESPACE))
         return (exists(NAMESPACE), *selector)
@@ -268,7 +268,7 @@ class _SpecParser:
         return peers, "entity-none" if fields.get("Entities") == ["none"] and len(fields) == 1 else ""
 
     def _peer(self, document: Mapping[str, Any]) -> Selector:
-        selector = _strip_sources(parse_label_selector(document))
+        selector = parse_cilium_selector(document)
         keys = {requirement.key for requirement in selector}
         if any(key.startswith(RESERVED) for key in keys):
             return selector
@@ -325,11 +325,11 @@ class _SpecParser:
         )
 
 
-def _strip_sources(selector: Selector) -> Selector:
-    """Strip the `k8s:` and `any:` source prefixes from label keys."""
+def parse_cilium_selector(document: Mapping[str, Any]) -> Selector:
+    """Parse a selector, and strip the `k8s:` and `any:` source prefixes from its label keys."""
     return tuple(
         LabelRequirement(each.key.removeprefix("k8s:").removeprefix("any:"), each.operator, each.values)
-        for each in selector
+        for each in parse_label_selector(document)
     )
 
 
@@ -342,12 +342,10 @@ def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple
             ports += (parse_port(each, port.get("port"), port.get("endPort")) for each in protocols)
     for item in rule.get("icmps") or ():
         for entry in item.get("fields") or ():
-            if entry.get("family", "IPv4") == "IPv4":
-                number = _ICMP_TYPES.get(str(entry["type"]), entry["type"])
-                ports.append(PortMatch(Protocol.ICMP, int(number), int(number)))
-            else:
-                number = _ICMPV6_TYPES.get(str(entry["type"]), entry["type"])
-                ports.append(PortMatch(Protocol.ICMPV6, int(number), int(number)))
+            protocol = Protocol.ICMP if entry.get("family", "IPv4") == "IPv4" else Protocol.ICMPV6
+            names = _ICMP_TYPES if protocol is Protocol.ICMP else _ICMPV6_TYPES
+            number = int(names.get(str(entry["type"]), entry["type"]))
+            ports.append(PortMatch(protocol, number, number))
     return tuple(ports) if rule.get("toPorts") or rule.get("icmps") else None
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 
-from meshproof.analysis.policy.additive import AdditiveRule, IpBlock, ParsedSpec, PortMatch, RulePeers
+from meshproof.analysis.policy.additive import AdditiveRule, ParsedSpec, PortMatch, RulePeers
 from meshproof.analysis.policy.cilium import parse_cilium_policies
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities, PodIndex
 from meshproof.analysis.policy.kubernetes import ADMIN, KubernetesEngine
@@ -16,7 +16,7 @@ from meshproof.analysis.policy.selectors.label_selector import (
     find_conflict,
     implies,
 )
-from meshproof.analysis.policy.sets import IntervalSet, dual_stack_set, ipv4_set
+from meshproof.analysis.policy.sets import IntervalSet, ipv4_set
 
 _EMPTY_EXPLANATIONS = {
     "empty-rule": "a rule without peers or ports matches nothing",
@@ -83,7 +83,7 @@ class _DeadRuleFinder:
         if peers is not None and not peers.unresolved:
             if dead := self._contradiction(rule, peers):
                 return dead
-            only_pods = peers.blocks and not peers.selectors and self._managed and _union(peers.blocks) <= self._managed
+            only_pods = peers.blocks and not peers.selectors and self._managed and peers.addresses <= self._managed
             if only_pods and not self._world.options_of(spec.policy.cluster).cidrs_match("pods"):
                 return DeadRule(
                     rule.path,
@@ -104,13 +104,12 @@ class _DeadRuleFinder:
 
     def _contradiction(self, rule: AdditiveRule, peers: RulePeers) -> DeadRule | None:
         conflicts = [find_conflict(selector) for selector in peers.selectors]
-        empty = [block for block in peers.blocks if not _block_addresses(block)]
-        if not all(conflicts) or len(empty) < len(peers.blocks):
+        if not all(conflicts) or peers.addresses:
             return None
         if conflicts:
             return DeadRule(rule.path, "unsatisfiable-selector", explanation=conflicts[0])
-        if empty:
-            cidr = empty[0].cidr
+        if peers.blocks:
+            cidr = peers.blocks[0].cidr
             return DeadRule(rule.path, "contradictory-nets", explanation=f"`except` covers all of {cidr}")
         return None
 
@@ -139,22 +138,13 @@ class _DeadRuleFinder:
             for earlier in (each for each in other.rules if each.direction is rule.direction):
                 if earlier is rule or (earlier.passes and not same_tier):
                     return ""
-                covers = _within_ports(rule.ports, earlier.ports) and _within_peers(rule.peers, earlier.peers)
-                if covers and implies(spec.subject, other.subject):
+                if _covers(earlier, rule) and implies(spec.subject, other.subject):
                     return earlier.path
         return ""
 
     def _covering_deny_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
-        return next(
-            (
-                deny_rule.path
-                for deny_rule in self._deny_rules_for(spec)
-                if deny_rule.direction is rule.direction
-                and _within_ports(rule.ports, deny_rule.ports)
-                and _within_peers(rule.peers, deny_rule.peers)
-            ),
-            "",
-        )
+        denying = (each for each in self._deny_rules_for(spec) if each.direction is rule.direction)
+        return next((each.path for each in denying if _covers(each, rule)), "")
 
     def _deny_rules_for(self, spec: ParsedSpec) -> list[AdditiveRule]:
         """Return the deny rules of the same cluster that apply to every pod that the spec selects."""
@@ -181,15 +171,8 @@ class _DeadRuleFinder:
         return self._match_cache[selector]
 
 
-def _block_addresses(block: IpBlock) -> IntervalSet:
-    return dual_stack_set([block.cidr]) - dual_stack_set(block.exceptions)
-
-
-def _union(blocks: tuple[IpBlock, ...]) -> IntervalSet:
-    union = IntervalSet()
-    for block in blocks:
-        union = union | _block_addresses(block)
-    return union
+def _covers(outer: AdditiveRule, inner: AdditiveRule) -> bool:
+    return _within_ports(inner.ports, outer.ports) and _within_peers(inner.peers, outer.peers)
 
 
 def _within_peers(inner: RulePeers | None, outer: RulePeers | None) -> bool:
@@ -200,7 +183,7 @@ def _within_peers(inner: RulePeers | None, outer: RulePeers | None) -> bool:
         return True
     if inner is None or inner.unresolved:
         return False
-    if inner.blocks and not _union(inner.blocks) <= _union(outer.blocks):
+    if inner.blocks and not inner.addresses <= outer.addresses:
         return False
     return all(any(implies(narrow, wide) for wide in outer.selectors) for narrow in inner.selectors)
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, World
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, exists, parse_label_selector
+from meshproof.model.formatting import grouped
 
 NAMESPACE = "io.kubernetes.pod.namespace"
 NAMESPACE_LABELS = "io.cilium.k8s.namespace.labels."
@@ -119,10 +120,7 @@ class PodIndex:
 
     def __init__(self, pods: Iterable[Endpoint], identities: Identities) -> None:
         self._pods = [(pod, identities.pod_labels(pod)) for pod in pods if pod.kind is EndpointKind.POD]
-        self._by_label: dict[tuple[str, str], list[int]] = {}
-        for index, (_, labels) in enumerate(self._pods):
-            for pair in labels.items():
-                self._by_label.setdefault(pair, []).append(index)
+        self._by_label = grouped((pair, index) for index, (_, own) in enumerate(self._pods) for pair in own.items())
 
     def selected(self, selector: Selector) -> Iterable[Endpoint]:
         """Yield the matching pods in input order."""

@@ -31,6 +31,7 @@ from meshproof.analysis.policy.model import (
 )
 from meshproof.analysis.policy.settings import read_options, unsupported_by_calico, why_ignored
 from meshproof.model.facts import Policies, PolicyEndpoint, PolicyService
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import Cni, Plan
 
 CALICO_GROUPS = ("projectcalico.org", "crd.projectcalico.org")
@@ -262,9 +263,7 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 def _services(policies: Policies) -> Iterator[Service]:
     """Yield the Services, with backends, of the clusters in which a rule refers to one, and those for `dns_labels`."""
     regions = {each.region for each in policies.objects if any(key in each.document for key in _SERVICE_KEYS)}
-    pods: defaultdict[tuple[str, str], list[PolicyEndpoint]] = defaultdict(list)
-    for pod in policies.endpoints:
-        pods[pod.region, pod.namespace].append(pod)
+    pods = grouped(((pod.region, pod.namespace), pod) for pod in policies.endpoints)
     for each in policies.services:
         serves_dns = any(port == DNS_PORT for _, port, _ in each.ports)
         if each.region in regions or (serves_dns and each.selector and DNS_LABEL not in each.selector):

@@ -27,6 +27,7 @@ from meshproof.model.formatting import (
     describe_members,
     format_list,
     group_by_location,
+    grouped,
     pluralize,
     qualify_name,
 )
@@ -142,12 +143,8 @@ class MatrixView:
 
         Unless all protocols fail, the subject names them, so that a waiver can cover one protocol.
         """
-        failures: defaultdict[Pair, list[Probe]] = defaultdict(list)
-        for probe in (probe for tally in tallies for probe in tally.failed):
-            failures[probe.source, probe.target].append(probe)
-        by_protocols: defaultdict[tuple[ProbeProtocol, ...], list[Pair]] = defaultdict(list)
-        for pair, probes in failures.items():
-            by_protocols[tuple(dict.fromkeys(probe.protocol for probe in probes))].append(pair)
+        failures = grouped(((probe.source, probe.target), probe) for tally in tallies for probe in tally.failed)
+        by_protocols = grouped((tuple(dict.fromkeys(x.protocol for x in failures[pair])), pair) for pair in failures)
         groups = [
             (protocols, *group)
             for protocols, failed in sorted(by_protocols.items(), key=lambda item: -len(item[0]))

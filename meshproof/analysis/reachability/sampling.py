@@ -10,6 +10,7 @@ from math import lcm
 from random import Random
 
 from meshproof.model.facts import Sampling
+from meshproof.model.formatting import grouped
 
 
 @dataclass(frozen=True)
@@ -43,9 +44,7 @@ def choose_pairs(
     possible = pod_count * (pod_count - 1)
     if possible <= limit and node_pairs is None:
         return PairSelection(tuple((*range(source + 1, pod_count), *range(source)) for source in range(pod_count)))
-    pods_of: dict[Hashable, list[int]] = {}
-    for pod, node in enumerate(nodes):
-        pods_of.setdefault(node, []).append(pod)
+    pods_of = grouped((node, pod) for pod, node in enumerate(nodes))
     groups = list(pods_of.values())
     if node_pairs is None:
         peers = [[b for b in range(len(groups)) if b != a] for a in range(len(groups))]

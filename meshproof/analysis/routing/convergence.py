@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from meshproof.model.facts import Gap
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Finding, Verdict, conclude
 
@@ -210,10 +210,8 @@ def _describe_interruption(change: ExpectedChange, window: Sequence[Sample]) -> 
 
 def _by_observer(history: ConvergenceHistory) -> Mapping[tuple[str, str], list[Sample]]:
     """Group samples by (observer, subject), in request order."""
-    series: defaultdict[tuple[str, str], list[Sample]] = defaultdict(list)
-    for sample in sorted(history.samples, key=lambda sample: sample.started):
-        series[sample.observer, sample.subject].append(sample)
-    return series
+    samples = sorted(history.samples, key=lambda sample: sample.started)
+    return grouped(((sample.observer, sample.subject), sample) for sample in samples)
 
 
 def _window(series: Mapping[tuple[str, str], list[Sample]], observer: str, change: ExpectedChange) -> list[Sample]:

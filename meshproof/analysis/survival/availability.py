@@ -12,7 +12,7 @@ from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
 from meshproof.model.facts.operation import READS, Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
 
@@ -93,10 +93,8 @@ def select_operations(operations: Iterable[Operation], region: str, work: Access
 
 def by_data(operations: Iterable[Operation], region: str) -> dict[str, list[Operation]]:
     """Group a region's operations by table or canary, sorted by completion."""
-    groups: dict[str, list[Operation]] = {}
-    for operation in sorted((op for op in operations if op.region == region), key=lambda op: op.completed):
-        groups.setdefault(operation.data, []).append(operation)
-    return groups
+    own = sorted((op for op in operations if op.region == region), key=lambda op: op.completed)
+    return dict(grouped((op.data, op) for op in own))
 
 
 def worst_stall(outage: Outage, region: str, work: AccessType, since: float, until: float) -> float:

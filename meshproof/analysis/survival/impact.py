@@ -1,7 +1,6 @@
 """Predict which data an outage leaves without a quorum, and compare that with unavailable ranges and canaries."""
 
 import shlex
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
@@ -13,7 +12,7 @@ from meshproof.model.facts import COCKROACHDB, Database, Impact, Milestone, Outa
 from meshproof.model.facts.database import split_owner
 from meshproof.model.facts.operation import CANARY
 from meshproof.model.fleet import OutageMode
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding
 
@@ -40,10 +39,7 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     others = {node for node, pod in pods.items() if pod in database.pods and pod not in first}
     spared = others if mode in SINGLE_POD_MODES else None
     units = [unit for unit in database.placement if loses_quorum(plan, database, unit, regions, spared)]
-    lost: defaultdict[str, list[str]] = defaultdict(list)
-    for unit in (unit for unit in units if not unit.dropped):
-        for name in _databases(unit):
-            lost[name].append(unit.unit)
+    lost = grouped((name, unit.unit) for unit in units if not unit.dropped for name in _databases(unit))
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
     return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), len(units), unknown)
 

@@ -20,7 +20,7 @@ from meshproof.model.facts import (
     ReachabilityMatrix,
     Routing,
 )
-from meshproof.model.formatting import NodeKey
+from meshproof.model.formatting import NodeKey, grouped
 from meshproof.model.plan import Plan, regions_by_mesh_name
 from meshproof.model.verdict import Outcome
 
@@ -111,9 +111,7 @@ def _group_probes(
     failures = Counter(nodes[end] for probe in _lost(probes) for end in (probe.source, probe.target))
     rows = _assign_rows(plan, set(nodes.values()), failures)
     row_of = {index: rows[node] for index, node in nodes.items()}
-    groups = defaultdict(list)
-    for probe in probes:
-        groups[row_of[probe.source], row_of[probe.target]].append(probe)
+    groups = grouped(((row_of[probe.source], row_of[probe.target]), probe) for probe in probes)
     return rows.values(), groups
 
 
@@ -177,9 +175,7 @@ def _mtu_matrix(plan: Plan, mtu: Mtu) -> Matrix:
     ]
     failures = Counter(node for ends, path in paths if _path_mtu([path]).status != "ok" for node in ends)
     rows = _assign_rows(plan, {node for ends, _ in paths for node in ends}, failures)
-    groups = defaultdict(list)
-    for (source, target), path in paths:
-        groups[rows[source], rows[target]].append(path)
+    groups = grouped(((rows[source], rows[target]), path) for (source, target), path in paths)
     return _matrix(rows.values(), groups, _path_mtu)
 
 

@@ -5,13 +5,14 @@ packet matches a selector if its IP belongs to a matching resource.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
 from math import inf
 from typing import TypeAlias
 
+from meshproof.analysis.policy.additive import parse_specs
 from meshproof.analysis.policy.calico.conversion import convert_cluster_policy, convert_network_policy
 from meshproof.analysis.policy.calico.rules import (
     DEFAULT_TIER,
@@ -39,10 +40,17 @@ from meshproof.analysis.policy.selectors.label_index import LabelIndex, bit_posi
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.analysis.policy.settings import CALICO_TIERS
 from meshproof.model.cidr import IpAddress
+from meshproof.model.formatting import grouped
 
 Selectable: TypeAlias = Endpoint | HostEndpoint | NetworkSet
 
-_CALICO_KINDS = {PolicyKind.GLOBAL_NETWORK_POLICY, PolicyKind.NETWORK_POLICY, PolicyKind.STAGED_GLOBAL_NETWORK_POLICY}
+_PARSERS: Mapping[PolicyKind, Callable[[Policy], CalicoPolicy]] = {
+    PolicyKind.GLOBAL_NETWORK_POLICY: parse_calico_policy,
+    PolicyKind.STAGED_GLOBAL_NETWORK_POLICY: parse_calico_policy,
+    PolicyKind.NETWORK_POLICY: parse_calico_policy,
+    PolicyKind.KUBERNETES_NETWORK_POLICY: convert_network_policy,
+    **dict.fromkeys(TIERED_KINDS, convert_cluster_policy),
+}
 DEFAULT_TIER_ORDER = 1_000_000.0
 
 TIER_ORDERS = {"Admin": 1_000.0, "Baseline": 10_000_000.0}
@@ -120,25 +128,12 @@ class ClusterView:
         self._services: Mapping[tuple[str, str], Service] = {
             (each.namespace, each.name): each for each in world.services if each.cluster == cluster
         }
-        self.invalid_policies: list[tuple[Policy, str]] = []
-        self.tiers = _sort_tiers(world, cluster, list(self._parse(world.policies)))
+        local = (each for each in world.policies if each.cluster == cluster and each.kind in _PARSERS)
+        parsed, self.invalid_policies = parse_specs(local, lambda policy: [_PARSERS[policy.kind](policy)])
+        self.tiers = _sort_tiers(world, cluster, parsed)
         self._policy_cache: dict[
             tuple[int, Direction, EnforcementStage], list[tuple[TierPolicies, list[CalicoPolicy]]]
         ] = {}
-
-    def _parse(self, policies: Iterable[Policy]) -> Iterator[CalicoPolicy]:
-        for policy in policies:
-            if policy.cluster == self.cluster:
-                try:
-                    if policy.kind in _CALICO_KINDS:
-                        yield parse_calico_policy(policy)
-                    elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
-                        yield convert_network_policy(policy)
-                    elif policy.kind in TIERED_KINDS:
-                        yield convert_cluster_policy(policy)
-                except (ValueError, KeyError, TypeError, AttributeError) as error:  # the document is not validated
-                    reason = f"required field {error} is missing" if isinstance(error, KeyError) else str(error)
-                    self.invalid_policies.append((policy, reason))
 
     @cached_property
     def remote_index(self) -> LabelIndex:
@@ -286,12 +281,10 @@ def _tier_settings(world: World, cluster: str) -> dict[str, tuple[float, bool]]:
     }
 
 
-def _sort_tiers(world: World, cluster: str, policies: list[CalicoPolicy]) -> tuple[TierPolicies, ...]:
+def _sort_tiers(world: World, cluster: str, policies: Iterable[CalicoPolicy]) -> tuple[TierPolicies, ...]:
     """Sort tiers by order and name. An undefined tier comes last and denies by default."""
     settings = _tier_settings(world, cluster)
-    by_tier: defaultdict[str, list[CalicoPolicy]] = defaultdict(list)
-    for policy in policies:
-        by_tier[policy.tier].append(policy)
+    by_tier = grouped((policy.tier, policy) for policy in policies)
     names = sorted(by_tier, key=lambda name: (name not in settings, settings.get(name, (inf, True))[0], name))
     return tuple(
         TierPolicies(

@@ -12,7 +12,6 @@ from itertools import combinations, groupby
 from operator import itemgetter
 
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
-from meshproof.analysis.policy.calico.evaluation import CalicoEngine
 from meshproof.analysis.policy.calico.rules import (
     ALL_ICMP,
     ALL_PROTOCOLS,
@@ -51,9 +50,10 @@ from meshproof.analysis.policy.selectors.syntax import (
     StartsWith,
     Within,
     conjoin,
+    conjuncts,
 )
 from meshproof.analysis.policy.sets import ALL_PORTS, IntervalSet, PortSet
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 
 _IMPLICIT_LABEL_CONFLICT = "conflicts with the labels that Calico sets automatically"
 
@@ -61,17 +61,16 @@ MAX_SHADOWS = 64
 """A rule that more rules than this would have to shadow together is assumed to be reachable."""
 
 
-def find_dead_calico_rules(world: World, engine: CalicoEngine | None = None) -> tuple[DeadRule, ...]:
+def find_dead_calico_rules(world: World) -> tuple[DeadRule, ...]:
     """Return the dead rules of each cluster in evaluation order.
 
     A policy that applies to nothing is reported once, under its own path. Reasons that depend on existing endpoints are
     reported only for clusters with known pods.
     """
-    engine = engine or CalicoEngine(world)
     return tuple(
         replace(dead, cluster=cluster)
         for cluster in policy_clusters(world)
-        for dead in DeadRuleFinder(engine.view(cluster), world).find()
+        for dead in DeadRuleFinder(ClusterView(world, cluster), world).find()
     )
 
 
@@ -86,7 +85,6 @@ class DeadRuleFinder:
     def __init__(self, view: ClusterView, world: World) -> None:
         self._view = view
         self._world = world
-        self._has_pods = view.has_pods
         self._shadows = ShadowAnalysis(view)
         self._dual_stack = any(each.ipv6_address for each in world.endpoints)
 
@@ -100,9 +98,7 @@ class DeadRuleFinder:
                     yield dead_policy
                     continue
                 for direction in Direction:
-                    by_name: dict[str, list[DeadRule | None]] = {}
-                    for rule in policy.rules[direction]:
-                        by_name.setdefault(rule.name, []).append(self._dead_rule(policy, rule))
+                    by_name = grouped((rule.name, self._dead_rule(policy, rule)) for rule in policy.rules[direction])
                     for expanded in by_name.values():
                         dead = [each for each in expanded if each]
                         if len(dead) == len(expanded):
@@ -119,7 +115,7 @@ class DeadRuleFinder:
         if satisfiable_by_subjects(policy.selector) is False:
             reason = f"the policy selector {_IMPLICIT_LABEL_CONFLICT}"
             return DeadRule(path, "unsatisfiable-by-implicit-labels", explanation=reason)
-        if self._has_pods and not self._view.selected(policy):
+        if self._view.has_pods and not self._view.selected(policy):
             reason = explain_unmatched(self._view, self._world, policy.selector, subjects=True)
             return DeadRule(path, "selects-no-endpoints", explanation=f"the policy selects no endpoint: {reason}")
         return None
@@ -134,7 +130,7 @@ class DeadRuleFinder:
                 "direction-not-in-types",
                 explanation=f"{rule.direction.value} rules are ignored because `types` lists only {types}",
             )
-        if self._has_pods and (dead := self._unmatched(policy, rule)):
+        if self._view.has_pods and (dead := self._unmatched(policy, rule)):
             return dead
         if (shadows := self._shadows.shadowing_rules(policy, rule)) and not self._reachable_over_ipv6(rule, shadows):
             return DeadRule(
@@ -338,39 +334,23 @@ def explain_unmatched(view: ClusterView, world: World, selector: Selector, *, su
     if remote and not world.options.federation:
         clusters = format_list(sorted({view.remote_pods[number].cluster for number in bit_positions(remote)}))
         return f"{pods} in {clusters} would match, but remote pods require federation or network sets with these labels"
-    for term in _conjuncts(selector):
-        if not view.index.select(term):
+    for term in conjuncts(selector):
+        if isinstance(term, LabelTest | Not) and not view.index.select(term):
             return _describe_missing(view, term)
     return f"no endpoint matches {selector.canonical}"
 
 
-def _conjuncts(selector: Selector) -> Iterator[Selector]:
-    if isinstance(selector, And):
-        for term in selector.terms:
-            yield from _conjuncts(term)
-    elif isinstance(selector, LabelTest | Not):
-        yield selector
-
-
 def _describe_missing(view: ClusterView, term: Selector) -> str:
-    match term:
-        case Has(key):
-            return f"no endpoint has the label {key}"
-        case Equal(key) | In(key):
-            values = view.index.values(key)
-            if not values:
-                return f"no endpoint has the label {key}"
-            return f"no endpoint matches {term.canonical}; found " + format_list(
-                [f'"{each}"' for each in sorted(values)]
-            )
-    return f"no endpoint matches {term.canonical}"
+    if not isinstance(term, Has | Equal | In):
+        return f"no endpoint matches {term.canonical}"
+    if not (values := view.index.values(term.key)):
+        return f"no endpoint has the label {term.key}"
+    return f"no endpoint matches {term.canonical}; found {_quoted(frozenset(values))}"
 
 
 def explain_conflict(selector: Selector) -> str:
     """Describe the smallest contradiction, of up to three terms, in an unsatisfiable selector."""
-    literals = _literals(selector)
-    if literals is None:
-        return f"no label set satisfies {selector.canonical}"
+    literals = _literals(selector) or []
     for size in (1, 2, 3):
         for subset in combinations(literals, size):
             if satisfiable(conjoin(*subset)) is False:

@@ -4,7 +4,6 @@ A pod that no policy selects is allowed by its namespace profile. Traffic from a
 traffic from a pod to its node is subject to `defaultEndpointToHostAction`.
 """
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 
@@ -21,6 +20,7 @@ from meshproof.analysis.policy.model import (
     Protocol,
     World,
 )
+from meshproof.model.formatting import grouped
 
 NOT_ENFORCED = DirectionDecision(True, "not-policed")
 _NODE_TO_LOCAL_POD = DirectionDecision(True, "node-to-local-pod")
@@ -51,10 +51,7 @@ class CalicoEngine:
     @cached_property
     def _host_endpoints(self) -> Mapping[tuple[str, str], Sequence[HostEndpoint]]:
         """Host endpoints by (cluster, node)."""
-        by_node: defaultdict[tuple[str, str], list[HostEndpoint]] = defaultdict(list)
-        for each in self.world.host_endpoints:
-            by_node[each.cluster, each.node].append(each)
-        return by_node
+        return grouped(((each.cluster, each.node), each) for each in self.world.host_endpoints)
 
     def view(self, cluster: str) -> ClusterView:
         """Return the index of a cluster."""

@@ -1,6 +1,5 @@
 """Turn probe results into verdicts on flows that policy must allow or deny."""
 
-from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
@@ -17,7 +16,7 @@ from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode
 from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan
 from meshproof.model.subjects import PathRef
@@ -166,9 +165,7 @@ def split_representative(
 
 def group_by_peers(flows: Iterable[ObservedFlow]) -> FlowGroups:
     """Group flows by the descriptions of their source and target."""
-    groups: defaultdict[tuple[str, str], list[ObservedFlow]] = defaultdict(list)
-    for flow in flows:
-        groups[describe_participant(flow.source), describe_participant(flow.target)].append(flow)
+    groups = grouped(((describe_participant(flow.source), describe_participant(flow.target)), flow) for flow in flows)
     return dict(groups)
 
 

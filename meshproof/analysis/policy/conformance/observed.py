@@ -6,6 +6,7 @@ from enum import Enum
 from functools import cached_property
 
 from meshproof.analysis.formation.members import database_of, planned_members
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.model import Endpoint, EndpointKind
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, PolicyEndpoint, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE, ExternalFlow, Plan, PolicyPlan
@@ -20,7 +21,6 @@ _ALWAYS_RESPONDING = frozenset({"TCP", "ICMP"})
 _Location = tuple[str, int, str]
 """(region, IP family, node)."""
 
-DNS_PORT = 53
 DNS_PROTOCOLS = ("UDP", "TCP")
 
 

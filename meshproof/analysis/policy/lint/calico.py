@@ -17,13 +17,12 @@ from meshproof.analysis.policy.model import FieldIssue, FieldPath
 from meshproof.analysis.policy.selectors.syntax import (
     Equal,
     Global,
-    Group,
     LabelTest,
     Membership,
-    Not,
     NotEqual,
     Selector,
     SelectorError,
+    leaves,
     parse_selector,
 )
 
@@ -186,7 +185,8 @@ def _check_namespace_scope(path: FieldPath, text: Any) -> Iterator[FieldIssue]:
         selector = parse_selector(str(text or ""))
     except SelectorError:
         return
-    if any(isinstance(each, Global) for each in leaves(selector)) or not any(map(_is_label_test, leaves(selector))):
+    terms = list(leaves(selector))
+    if Global() in terms or not any(isinstance(each, LabelTest) for each in terms):
         return
     if selector.matches({}):
         yield FieldIssue(
@@ -195,21 +195,6 @@ def _check_namespace_scope(path: FieldPath, text: Any) -> Iterator[FieldIssue]:
             f"add `&& {_HAS_NAMESPACE}`",
             check="matches-non-namespaced",
         )
-
-
-def leaves(selector: Selector) -> Iterator[Selector]:
-    """Yield the leaf terms of a selector."""
-    if isinstance(selector, Group):
-        for term in selector.terms:
-            yield from leaves(term)
-    elif isinstance(selector, Not):
-        yield from leaves(selector.term)
-    else:
-        yield selector
-
-
-def _is_label_test(selector: Selector) -> bool:
-    return isinstance(selector, LabelTest)
 
 
 def _exact_values(selector: Selector) -> tuple[str, ...]:

@@ -3,13 +3,13 @@
 import json
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from textwrap import wrap
 from urllib.parse import quote
 
 from meshproof.analysis.policy.lint.findings import CHECKS, LintFinding, LintLevel
 from meshproof.analysis.policy.lint.run import LintResult
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 
 _WIDTH = 110
 _INDENT = "  "
@@ -55,9 +55,7 @@ COLOURED = Palette("\x1b[31;1m", "\x1b[33;1m", "\x1b[36m", "\x1b[1m", "\x1b[2m",
 def as_text(result: LintResult, palette: Palette = PLAIN) -> str:
     """Format findings as text, grouped by file, object and cause."""
     lines: list[str] = []
-    by_object: dict[tuple[str, str], list[LintFinding]] = {}
-    for finding in result.findings:
-        by_object.setdefault((finding.file, finding.object), []).append(finding)
+    by_object = grouped(((finding.file, finding.object), finding) for finding in result.findings)
     for (file, title), group in by_object.items():
         if lines:
             lines.append("")
@@ -73,20 +71,7 @@ def as_json(result: LintResult) -> str:
     """Format findings as JSON, with counts per severity."""
     return json.dumps(
         {
-            "findings": [
-                {
-                    "check": finding.check,
-                    "level": finding.level.value,
-                    "file": finding.file,
-                    "line": finding.line,
-                    "object": finding.object,
-                    "location": finding.location,
-                    "message": finding.message,
-                    "detail": finding.detail,
-                    "remedy": finding.remedy,
-                }
-                for finding in result.findings
-            ],
+            "findings": list(map(asdict, result.findings)),
             "objects": result.objects,
             "others": result.skipped,
             **{f"{level.value}s": result.count(level) for level in LintLevel},
@@ -133,9 +118,7 @@ def as_sarif(result: LintResult) -> str:
 
 def _group_by_cause(group: Iterable[LintFinding]) -> list[list[LintFinding]]:
     """Group findings by cause, sorted by severity and line."""
-    causes: dict[tuple[str, str, str], list[LintFinding]] = {}
-    for finding in group:
-        causes.setdefault((finding.check, finding.message, finding.remedy), []).append(finding)
+    causes = grouped(((finding.check, finding.message, finding.remedy), finding) for finding in group)
     return sorted(
         causes.values(), key=lambda same_cause: (list(LintLevel).index(same_cause[0].level), same_cause[0].line)
     )
@@ -167,10 +150,8 @@ def _sentences(finding: LintFinding, rules: str) -> list[str]:
 
 def _format_rules(findings: list[LintFinding]) -> str:
     """Format rule locations as "Four rules (ingress 1 and 2, egress 1 and 2)"."""
-    by_section: dict[str, list[str]] = {}
-    for finding in findings:
-        section, _, number = finding.location.partition(" rule ")
-        by_section.setdefault(section, []).append(number)
+    places = (finding.location.partition(" rule ") for finding in findings)
+    by_section = grouped((section, number) for section, _, number in places)
     if len(findings) == 1:
         return _capitalize(findings[0].location)
     locations = ", ".join(f"{section} {format_list(numbers, limit=8)}" for section, numbers in by_section.items())

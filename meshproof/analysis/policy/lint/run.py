@@ -33,8 +33,8 @@ from meshproof.analysis.policy.schema import KINDS, validate_fields
 from meshproof.analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE
 from meshproof.analysis.policy.selectors.label_index import required_labels
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, equals, find_conflict
-from meshproof.analysis.policy.selectors.syntax import And, Equal, Selector, SelectorError, parse_selector
-from meshproof.model.formatting import format_list
+from meshproof.analysis.policy.selectors.syntax import Equal, Selector, SelectorError, conjuncts, parse_selector
+from meshproof.model.formatting import format_list, grouped
 
 _GROUPS = {version.rpartition("/")[0] for version, _ in KINDS}
 _KINDS = {kind for _, kind in KINDS}
@@ -361,12 +361,5 @@ def _calico_selectors(rule: Mapping[str, Any]) -> Iterator[str]:
 
 def _conflicting_values(selector: Selector) -> dict[str, list[str]]:
     """Return the labels that must equal more than one value, with those values."""
-    required: dict[str, list[str]] = {}
-    terms = selector.terms if isinstance(selector, And) else ()
-    for term in terms:
-        if isinstance(term, Equal):
-            required.setdefault(term.key, []).append(term.text)
-        elif isinstance(term, And):
-            for key, values in _conflicting_values(term).items():
-                required.setdefault(key, []).extend(values)
+    required = grouped((term.key, term.text) for term in conjuncts(selector) if isinstance(term, Equal))
     return {key: list(dict.fromkeys(values)) for key, values in required.items() if len(set(values)) > 1}

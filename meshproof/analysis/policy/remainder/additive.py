@@ -24,7 +24,7 @@ from meshproof.analysis.policy.remainder.flows import (
 )
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, LabelRequirement
 from meshproof.analysis.policy.selectors.syntax import Equal, Has, In, Selector
-from meshproof.analysis.policy.sets import IntervalSet, dual_stack_set
+from meshproof.analysis.policy.sets import IntervalSet
 
 _ATTRIBUTES = {
     identity.NAMESPACE: flows.NAMESPACE,
@@ -82,9 +82,7 @@ class _Translator:
 
     def _peers(self, peers: RulePeers, action: CalicoAction) -> Iterator[Selector]:
         yield from (all_of(*map(self._requirement, selector)) for selector in peers.selectors)
-        blocks = (dual_stack_set([each.cidr]) - dual_stack_set(each.exceptions) for each in peers.blocks)
-        addresses = IntervalSet.of(interval for each in blocks for interval in each.intervals)
-        yield all_of(self.by_cidr, within(flows.ADDRESS, addresses))
+        yield all_of(self.by_cidr, within(flows.ADDRESS, peers.addresses))
         for field in filter(None, peers.unresolved.split(", ")):
             kind = _NODES if field.lower().endswith("nodes") else _WORLD
             if action is CalicoAction.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups", "nodes", "domainNames")):

@@ -10,6 +10,7 @@ from meshproof.analysis.policy.model import Endpoint, Protocol
 from meshproof.analysis.policy.selectors.syntax import All, And, Equal, Has, In, Not, Or, Selector, Within, conjoin
 from meshproof.analysis.policy.sets import ALL_IPV4, ALL_IPV6, IntervalSet, address_number
 from meshproof.model.cidr import IpAddress
+from meshproof.model.formatting import grouped
 
 # Numeric attributes. ADDRESS is the peer's; ICMP messages are numbered type * 256 + code.
 ADDRESS, OWN_IPV6 = "address", "own IPv6 address"
@@ -175,9 +176,7 @@ def peer_port(name: str, peers: Iterable[Endpoint], key: str = PORT) -> Selector
 
 def sockets(peers: Iterable[tuple[IpAddress, Protocol, int]], key: str = PORT) -> Selector:
     """Match flows with one of these combinations of peer address, protocol and port."""
-    by_port: defaultdict[tuple[Protocol, int], list[IpAddress]] = defaultdict(list)
-    for address, protocol, port in peers:
-        by_port[protocol, port].append(address)
+    by_port = grouped(((protocol, port), address) for address, protocol, port in peers)
     return any_of(
         *(
             all_of(with_protocol(protocol), among(key, [port]), among(ADDRESS, addresses))

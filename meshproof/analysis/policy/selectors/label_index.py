@@ -24,7 +24,9 @@ from meshproof.analysis.policy.selectors.syntax import (
     NotIn,
     Or,
     Selector,
+    conjuncts,
 )
+from meshproof.model.formatting import grouped
 
 RequiredLabels: TypeAlias = Mapping[str, frozenset[str]]
 """The accepted values of each required label."""
@@ -35,10 +37,7 @@ class LabelIndex:
 
     def __init__(self, objects: Sequence[Labels]) -> None:
         self.universe = (1 << len(objects)) - 1
-        members: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
-        for position, labels in enumerate(objects):
-            for pair in labels.items():
-                members[pair].append(position)
+        members = grouped((pair, position) for position, labels in enumerate(objects) for pair in labels.items())
         self._by_value: defaultdict[str, dict[str, int]] = defaultdict(dict)
         for (key, value), positions in members.items():
             self._by_value[key][value] = to_bitset(positions)
@@ -107,11 +106,9 @@ class OverlapIndex:
 
     def __init__(self, required: Sequence[RequiredLabels]) -> None:
         self._universe = (1 << len(required)) - 1
-        by_label: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
-        for position, each in enumerate(required):
-            for key, values in each.items():
-                for value in values:
-                    by_label[key, value].append(position)
+        by_label = grouped(
+            ((key, value), position) for position, each in enumerate(required) for key in each for value in each[key]
+        )
         self._by_label = {pair: to_bitset(positions) for pair, positions in by_label.items()}
         self._by_key: dict[str, int] = {}
         for (key, _), positions in self._by_label.items():
@@ -131,19 +128,9 @@ def required_labels(selector: Selector | label_selector.Selector) -> RequiredLab
     if isinstance(selector, tuple):
         constraints = [(each.key, each.values) for each in selector if each.operator is label_selector.LabelOperator.IN]
     else:
-        constraints = list(_value_constraints(selector))
+        tests = (each for each in conjuncts(selector) if isinstance(each, Equal | In))
+        constraints = [(each.key, each.values if isinstance(each, In) else frozenset({each.text})) for each in tests]
     result: dict[str, frozenset[str]] = {}
     for key, values in constraints:
         result[key] = result.get(key, values) & values
     return result
-
-
-def _value_constraints(selector: Selector) -> list[tuple[str, frozenset[str]]]:
-    match selector:
-        case Equal(key, value):
-            return [(key, frozenset({value}))]
-        case In(key, values):
-            return [(key, values)]
-        case And(terms):
-            return [constraint for term in terms for constraint in _value_constraints(term)]
-    return []

@@ -37,6 +37,7 @@ from meshproof.analysis.policy.selectors.syntax import (
     Selector,
     StartsWith,
     Within,
+    leaves,
 )
 from meshproof.analysis.policy.sets import IntervalSet
 
@@ -129,14 +130,7 @@ def satisfiable_by_subjects(selector: Selector) -> bool | None:
 
 def selector_keys(selector: Selector) -> set[str]:
     """Return the keys that a selector tests."""
-    match selector:
-        case LabelTest(key):
-            return {key}
-        case Not(term):
-            return selector_keys(term)
-        case Group(terms):
-            return set().union(*map(selector_keys, terms))
-    return set()
+    return {each.key for each in leaves(selector) if isinstance(each, LabelTest)}
 
 
 def _search(conditions: Sequence[Selector]) -> dict[str, Literals] | None:

@@ -6,7 +6,7 @@ tabs are whitespace, so the trailing newline of a folded YAML block is a syntax 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Any, TypeAlias
@@ -28,16 +28,13 @@ _GRAMMAR = r"""
         | ALL                       -> all_call
         | GLOBAL                    -> global_call
         | HAS NAME ")"              -> has
-        | NAME "==" TEXT            -> equal
-        | NAME "!=" TEXT            -> not_equal
-        | NAME CONTAINS TEXT        -> contains
-        | NAME STARTS_WITH TEXT     -> starts_with
-        | NAME ENDS_WITH TEXT       -> ends_with
-        | NAME IN items             -> in_set
-        | NAME NOT_IN items         -> not_in_set
+        | NAME (EQUAL | NOT_EQUAL | CONTAINS | STARTS_WITH | ENDS_WITH) TEXT -> comparison
+        | NAME (IN | NOT_IN) items  -> membership
 items: "{" (TEXT ("," TEXT)* ","?)? "}"
 
 BANG: "!"
+EQUAL: "=="
+NOT_EQUAL: "!="
 ALL.1: /all\([ \t]*\)/
 GLOBAL.1: /global\([ \t]*\)/
 HAS.1: /has\(/
@@ -205,6 +202,7 @@ _OPERATORS = {
     And: " && ",
     Or: " || ",
 }
+_COMPARISONS = {_OPERATORS[kind]: kind for kind in (Equal, NotEqual, Contains, StartsWith, EndsWith)}
 
 
 def _compile(selector: Selector) -> Predicate:
@@ -259,6 +257,22 @@ def _canonical(selector: Selector) -> str:
 def conjoin(*terms: Selector) -> Selector:
     """Return the conjunction of the terms; `all()` if there are none."""
     return terms[0] if len(terms) == 1 else And(terms) if terms else All()
+
+
+def leaves(selector: Selector) -> Iterator[Selector]:
+    """Yield the leaf terms of a selector."""
+    if isinstance(selector, Group):
+        for term in selector.terms:
+            yield from leaves(term)
+    elif isinstance(selector, Not):
+        yield from leaves(selector.term)
+    else:
+        yield selector
+
+
+def conjuncts(selector: Selector) -> list[Selector]:
+    """Flatten nested conjunctions into their terms."""
+    return [each for term in selector.terms for each in conjuncts(term)] if isinstance(selector, And) else [selector]
 
 
 def _quoted(text: str) -> str:
@@ -359,23 +373,8 @@ class _SelectorBuilder(Transformer):  # type: ignore[type-arg]
     def has(self, token: Token, key: str) -> Selector:
         return Has(key)
 
-    def equal(self, key: str, text: str) -> Selector:
-        return Equal(key, text)
+    def comparison(self, key: str, operator: Token, text: str) -> Selector:
+        return _COMPARISONS[_terminal_name(operator.type)](key, text)
 
-    def not_equal(self, key: str, text: str) -> Selector:
-        return NotEqual(key, text)
-
-    def contains(self, key: str, token: Token, text: str) -> Selector:
-        return Contains(key, text)
-
-    def starts_with(self, key: str, token: Token, text: str) -> Selector:
-        return StartsWith(key, text)
-
-    def ends_with(self, key: str, token: Token, text: str) -> Selector:
-        return EndsWith(key, text)
-
-    def in_set(self, key: str, token: Token, items: frozenset[str]) -> Selector:
-        return In(key, items)
-
-    def not_in_set(self, key: str, token: Token, items: frozenset[str]) -> Selector:
-        return NotIn(key, items)
+    def membership(self, key: str, operator: Token, items: frozenset[str]) -> Selector:
+        return In(key, items) if operator.type == "IN" else NotIn(key, items)

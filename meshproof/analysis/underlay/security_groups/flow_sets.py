@@ -13,7 +13,8 @@ from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from operator import or_
 from typing import TypeAlias
 
-from meshproof.model.formatting import format_list
+from meshproof.analysis.policy.sets import IntervalSet
+from meshproof.model.formatting import format_list, grouped
 
 ICMP, IPIP, TCP, UDP, ESP = 1, 4, 6, 17, 50
 PROTOCOL_NAMES = {ICMP: "ICMP", IPIP: "IP-in-IP (protocol 4)", TCP: "TCP", UDP: "UDP", ESP: "ESP (protocol 50)"}
@@ -97,9 +98,7 @@ class FlowSet:
 
     def __str__(self) -> str:
         """Format as "TCP 179 from 10.1.1.0/24", grouping flows that have the same sources."""
-        sources: dict[tuple[Interval, Interval], list[Interval]] = {}
-        for box in self.boxes:
-            sources.setdefault((box.protocols, box.details), []).append(box.sources)
+        sources = grouped(((box.protocols, box.details), box.sources) for box in self.boxes)
         origins: dict[str, list[str]] = {}
         for (protocols, details), intervals in sources.items():
             origins.setdefault(format_list(summarize_intervals(intervals)), []).append(
@@ -136,12 +135,7 @@ def union(sets: Iterable[FlowSet]) -> FlowSet:
 
 def summarize_intervals(intervals: Iterable[Interval]) -> list[IPv4Network]:
     """Return the fewest CIDRs that cover exactly these address intervals."""
-    merged: list[list[int]] = []
-    for first, last in sorted(intervals):
-        if merged and first <= merged[-1][1] + 1:
-            merged[-1][1] = max(last, merged[-1][1])
-        else:
-            merged.append([first, last])
+    merged = IntervalSet.of(intervals).intervals
     return [
         network for first, last in merged for network in summarize_address_range(IPv4Address(first), IPv4Address(last))
     ]
