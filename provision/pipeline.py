@@ -32,6 +32,7 @@ from meshproof.provision.infrastructure import Infrastructure, ManagedResource, 
 from meshproof.provision.infrastructure.cost import require_budget
 from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
 from meshproof.provision.outages.journal import JOURNAL_FILE, Journal
+from meshproof.provision.pki import generate_ssh_key
 from meshproof.provision.provider import STAGES
 from meshproof.provision.steps import StepRunner, require_tools
 
@@ -105,7 +106,7 @@ class Pipeline:
         run_id = run.id if run and not run.ready else secrets.token_hex(4)
         ttl = self.settings.ttl if isinstance(self.settings, CloudSettings) else None
         expires = f"{datetime.now(UTC) + ttl:%Y-%m-%dT%H:%M:%SZ}" if ttl else ""
-        key = self.state.generate_key()
+        key = generate_ssh_key(self.state.identity_file)
         return self.state.write_run(
             ProvisioningRun(self.plan.name, run_id, expires, self._location(), self._layout(), key, keep)
         )

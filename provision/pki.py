@@ -1,4 +1,4 @@
-"""A CA that issues P-256 certificates as PEM files, and the SANs of CockroachDB node certificates."""
+"""A CA that issues P-256 certificates as PEM files, the SANs of CockroachDB node certificates, and SSH keys."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -7,7 +7,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.x509.oid import NameOID
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from meshproof.certificates import PrivateKey, certificate_pem, key_pem, named, new_key
 from meshproof.model.plan import DatabasePlan
@@ -49,14 +50,10 @@ class CertificateAuthority:
         usages: Sequence[x509.ObjectIdentifier],
         names: Iterable[str] = (),
         addresses: Iterable[IPv4Address] = (),
-        organization: str = "",
         folder: Path | None = None,
     ) -> KeyPair:
         """Issue a certificate with CN `name` and the given SANs into `folder`, by default the CA's directory."""
         key = new_key()
-        subject = [x509.NameAttribute(NameOID.COMMON_NAME, name)]
-        if organization:
-            subject.append(x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization))
         extensions: list[x509.ExtensionType] = [
             x509.BasicConstraints(ca=False, path_length=None),
             _key_usage(signs_certificates=False),
@@ -66,7 +63,7 @@ class CertificateAuthority:
             extensions.append(x509.SubjectAlternativeName(sans))
         directory = folder or self._folder
         pair = KeyPair(directory / f"{name}.pem", directory / f"{name}-key.pem")
-        write_secret(pair.certificate, self._sign(x509.Name(subject), key, *extensions))
+        write_secret(pair.certificate, self._sign(named(name), key, *extensions))
         write_secret(pair.key, key_pem(key))
         return pair
 
@@ -103,6 +100,13 @@ def node_certificate_sans(plan: DatabasePlan, region: str) -> tuple[str, ...]:
 def pod_wildcards(service: str, namespace: str, domain: str) -> tuple[str, ...]:
     """Return the wildcard SANs for the pods of a headless Service."""
     return tuple(f"*.{service}{rest}" for rest in ("", f".{namespace}", f".{namespace}.svc.{domain}"))
+
+
+def generate_ssh_key(file: Path) -> str:
+    """Write a private SSH key and return the public one."""
+    key = Ed25519PrivateKey.generate()
+    write_secret(file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()))
+    return key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
 
 def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:

@@ -81,9 +81,7 @@ def allocate(spec: BlockSpec, ordinal: int, owner: AllocationOwner) -> None:
 def release(spec: BlockSpec, handle: str) -> None:
     """Release all IPs of a handle. As in Calico, they go to the end of the free list."""
     attributes = list(spec.get("attributes") or ())
-    freed = [
-        n for n, index in enumerate(spec["allocations"]) if index is not None and _handle(attributes, index) == handle
-    ]
+    freed = list(ordinals(spec, handle))
     for ordinal in freed:
         spec["allocations"][ordinal] = None
     spec["unallocated"] = [*spec["unallocated"], *freed]
@@ -96,13 +94,8 @@ def ordinals(spec: BlockSpec, handle: str) -> Iterator[int]:
     """Yield the offsets within the block of a handle's IPs."""
     attributes = spec.get("attributes") or ()
     for ordinal, index in enumerate(spec["allocations"]):
-        if index is not None and _handle(attributes, index) == handle:
+        if index is not None and attributes[index].get("handle_id") == handle:
             yield ordinal
-
-
-def _handle(attributes: Any, index: int) -> str | None:
-    handle: str | None = attributes[index].get("handle_id")
-    return handle
 
 
 @dataclass

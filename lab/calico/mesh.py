@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from meshproof.lab.calico import bird, birdconfig, felix
 from meshproof.lab.calico.cni import CalicoPodNetwork
 from meshproof.lab.calico.control_plane import BGP_SECRET, FELIX_HEALTH_PORT, LOOPBACK, NAMESPACE
-from meshproof.lab.calico.federated_services import FederatedServices
+from meshproof.lab.calico.federation import FederatedServices, Typha
 from meshproof.lab.calico.ipam import Ipam
 from meshproof.lab.calico.operator import TigeraOperator
 from meshproof.lab.calico.policy.engine import PolicyEngine
@@ -36,9 +36,8 @@ from meshproof.lab.calico.resources import (
     read_passwords,
     read_pool,
 )
-from meshproof.lab.calico.typha import Typha
 from meshproof.lab.cluster.health import serve_health
-from meshproof.lab.kube.client import NODES, SECRETS, ApiClient, Clients, Reflector, synced
+from meshproof.lab.kube.client import NODES, SECRETS, ApiClient, Clients, Reflector, run_all, synced
 from meshproof.lab.runtime import kernel
 from meshproof.lab.runtime.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
 from meshproof.lab.runtime.kernel import supports_tcp_md5
@@ -69,28 +68,18 @@ class CalicoWatch:
         self._felix = Reflector(client, FELIX_CONFIGURATIONS)
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE, fieldSelector=f"metadata.name={BGP_SECRET}")
         self.ipam = Ipam(client, nodes=self.nodes, pools=self.pools, affinities=self.affinities, blocks=self.blocks)
-        self._config_sources = (
-            self.nodes,
-            self.pools,
-            self.affinities,
-            self._bgp,
-            self._peers,
-            self._felix,
-            self._secrets,
-        )
+        self._all = [each for each in vars(self).values() if isinstance(each, Reflector)]
 
     async def run(self, changed: asyncio.Event) -> None:
         """Watch until cancelled, and set `changed` on every change that can affect routing or filtering."""
-        for reflector in self._config_sources:
-            reflector.add_handler(lambda _change: changed.set())
-        async with asyncio.TaskGroup() as tasks:
-            for reflector in (*self._config_sources, self.blocks):
-                tasks.create_task(reflector.run())
-            tasks.create_task(self.ipam.run())
+        for reflector in self._all:
+            if reflector is not self.blocks:
+                reflector.add_handler(lambda _change: changed.set())
+        await run_all(*(reflector.run() for reflector in self._all), self.ipam.run())
 
     async def synced(self) -> None:
         """Wait for the initial list of every resource."""
-        await synced(*self._config_sources, self.blocks)
+        await synced(*self._all)
 
     def snapshot(self) -> CalicoCluster:
         """Parse the current resources. Invalid ones are logged and skipped."""

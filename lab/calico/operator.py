@@ -1,58 +1,36 @@
 """Simulate the Tigera operator's status reporting: derive TigeraStatus from the state of Calico's workloads."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
 from meshproof.lab.calico.control_plane import CALICO_NODE, KUBE_CONTROLLERS, NAMESPACE, TIGERA_STATUSES, TYPHA
-from meshproof.lab.kube.client import (
-    DAEMON_SETS,
-    DEPLOYMENTS,
-    ApiClient,
-    KubeObject,
-    Reflector,
-    reconcile,
-)
+from meshproof.lab.kube.client import DAEMON_SETS, DEPLOYMENTS, ApiClient, KubeObject, Reflector, reconcile
 from meshproof.lab.kube.objects import timestamp
 
 STATUS = "calico"
 _REQUIRED = (("DaemonSet", CALICO_NODE), ("Deployment", TYPHA), ("Deployment", KUBE_CONTROLLERS))
 
 
-@dataclass(frozen=True)
-class WorkloadHealth:
-    """Status messages for the workloads that are missing or not ready."""
-
-    missing: tuple[str, ...]
-    unready: tuple[str, ...]
-
-    @property
-    def conditions(self) -> list[dict[str, str]]:
-        """The TigeraStatus conditions, without `lastTransitionTime`."""
-        unready, missing = "; ".join(self.unready), "; ".join(self.missing)
-        available = not unready and not missing
-        return [
-            _condition("Available", available, "AllObjectsAvailable", "All objects available", "ResourceNotReady"),
-            _condition("Progressing", bool(unready), "ResourceNotReady", unready, "AllObjectsAvailable"),
-            _condition("Degraded", bool(missing), "ResourceMissing", missing, "AllObjectsAvailable"),
-        ]
-
-
-def check_workloads(workloads: Iterable[KubeObject]) -> WorkloadHealth:
-    """Check that Calico's DaemonSet and Deployments exist and are ready."""
+def check_workloads(workloads: Iterable[KubeObject]) -> list[dict[str, str]]:
+    """Return the TigeraStatus conditions of Calico's DaemonSet and Deployments, without `lastTransitionTime`."""
     by_name = {(workload["kind"], workload["metadata"]["name"]): workload for workload in workloads}
-    missing = tuple(
+    missing = "; ".join(
         f'{kind} "{NAMESPACE}/{name}" is missing' for kind, name in _REQUIRED if (kind, name) not in by_name
     )
-    unready = tuple(
+    unready = "; ".join(
         f'{kind} "{NAMESPACE}/{name}" is not available (awaiting {pending} of {desired})'
         for kind, name in _REQUIRED
         for workload in filter(None, [by_name.get((kind, name))])
         for desired, pending in [_pod_counts(workload)]
         if pending or not desired
     )
-    return WorkloadHealth(missing, unready)
+    available = not unready and not missing
+    return [
+        _condition("Available", available, "AllObjectsAvailable", "All objects available", "ResourceNotReady"),
+        _condition("Progressing", bool(unready), "ResourceNotReady", unready, "AllObjectsAvailable"),
+        _condition("Degraded", bool(missing), "ResourceMissing", missing, "AllObjectsAvailable"),
+    ]
 
 
 def _pod_counts(workload: KubeObject) -> tuple[int, int]:
@@ -90,7 +68,7 @@ class TigeraOperator:
         if status is None:
             await self._client.create(TIGERA_STATUSES, {"metadata": {"name": STATUS}, "spec": {}})
         current = {item["type"]: item for item in ((status or {}).get("status") or {}).get("conditions", ())}
-        conditions = check_workloads(item for workloads in self._workloads for item in workloads).conditions
+        conditions = check_workloads(item for workloads in self._workloads for item in workloads)
         if any(_differs(condition, current.get(condition["type"])) for condition in conditions):
             now = timestamp(datetime.now(UTC))
             timestamped = [

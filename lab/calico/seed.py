@@ -11,7 +11,7 @@ from uuid import NAMESPACE_DNS, uuid5
 from meshproof.lab.calico import control_plane
 from meshproof.lab.calico.control_plane import BGP_PASSWORD_KEY, BGP_SECRET, NAMESPACE, OPERATOR_GROUP
 from meshproof.lab.calico.policy import seed as policy
-from meshproof.lab.calico.policy.schemas import schema_of
+from meshproof.lab.calico.policy.seed import schema_of
 from meshproof.lab.calico.resources import (
     ADDRESS_ANNOTATION,
     GROUP,

@@ -6,6 +6,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Awaitable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
@@ -188,12 +189,10 @@ class KvstoreSyncer:
             await self._wait_for_change(HEARTBEAT_S - (time.monotonic() - last_heartbeat))
 
     async def _wait_for_change(self, timeout_s: float) -> None:
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
                 await asyncio.sleep(DEBOUNCE_S)
-        except TimeoutError:
-            pass
 
     def _on_pod(self, change: Change) -> None:
         if _is_apiserver_pod(change.object):

@@ -65,14 +65,6 @@ class TlsCredentials:
     def __repr__(self) -> str:
         return "Tls(...)"
 
-    def context(self) -> ssl.SSLContext:
-        """Return a context that verifies the server's certificate and host name.
-
-        Raises:
-            BadCertificateError: the PEM data is invalid, or the key does not match the certificate.
-        """
-        return _context(self)
-
 
 @dataclass(frozen=True)
 class EtcdTarget:
@@ -94,8 +86,14 @@ class EtcdTarget:
 
 
 @lru_cache(maxsize=32)
-def _context(tls: TlsCredentials) -> ssl.SSLContext:
-    """Build an SSL context. Cached, because this takes longer than a handshake and a cluster's agents share it."""
+def tls_context(tls: TlsCredentials) -> ssl.SSLContext:
+    """Return a context that verifies the server's certificate and host name.
+
+    Cached, because this takes longer than a handshake and a cluster's agents share it.
+
+    Raises:
+        BadCertificateError: the PEM data is invalid, or the key does not match the certificate.
+    """
     try:
         context = ssl.create_default_context(cadata=tls.ca.decode(errors="replace"))
         context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -167,15 +165,6 @@ class EtcdChannel(Channel):
             reason = _tls_reason(self._opened.reason)
             return BadCertificateError(f"etcd at {self._target} refused the connection: {reason}")
         return EtcdUnreachableError(f"the connection to etcd at {self._target} was lost")
-
-    async def open(self) -> None:
-        """Connect to the first of the target's addresses that responds.
-
-        Raises:
-            UnreachableError: no address accepts the connection.
-            BadCertificateError: the client or the server rejected the other's certificate.
-        """
-        await self.__connect__()
 
     def _protocol_factory(self) -> _TrackedProtocol:
         return _TrackedProtocol(Handler(), self._config, self._h2_config)

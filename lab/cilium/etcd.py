@@ -28,6 +28,7 @@ from meshproof.lab.cilium.connection import (
     EtcdUnreachableError,
     PermissionDeniedError,
     TlsCredentials,
+    tls_context,
 )
 
 DEADLINE_S = 5.0
@@ -90,8 +91,8 @@ class EtcdClient:
             EtcdUnreachableError: no address accepts the connection.
             BadCertificateError: the client or the server rejected the other's certificate.
         """
-        channel = EtcdChannel(target, tls.context())
-        await channel.open()
+        channel = EtcdChannel(target, tls_context(tls))
+        await channel.__connect__()
         return cls(channel, target)
 
     @property

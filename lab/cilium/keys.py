@@ -304,10 +304,7 @@ def _json(data: Mapping[str, Any]) -> bytes:
 
 
 def _object(value: bytes) -> dict[str, Any]:
-    try:
-        data = json.loads(value)
-    except ValueError as error:
-        raise ValueError(f"invalid JSON: {error}") from error
+    data = json.loads(value)
     if not isinstance(data, dict):
         raise ValueError("expected a JSON object")
     return data

@@ -13,10 +13,10 @@ from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from meshproof.lab.cilium import api, cluster_view, health, keys, settings
+from meshproof.lab.cilium import cluster_view, health, keys, settings
 from meshproof.lab.cilium.connection import EtcdTarget, EtcdUnreachableError
 from meshproof.lab.cilium.datapath import KernelDatapath
-from meshproof.lab.cilium.dbg.command import run_command
+from meshproof.lab.cilium.dbg import command
 from meshproof.lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints, identity_labels
 from meshproof.lab.cilium.etcd import Backoff
 from meshproof.lab.cilium.load_balancer import RemoteEndpoint, RemoteEndpointMap
@@ -111,7 +111,9 @@ class AgentInstance:
         log.info("%s: agent version %s started", self._context.node.name, self._version)
         inherited = await asyncio.to_thread(self._context.datapath.tunnel_map)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(api.serve(self._context.tree / api.SOCKET, lambda request: run_command(request, self)))
+            tasks.create_task(
+                command.serve(self._context.tree / command.SOCKET, lambda request: command.run_command(request, self))
+            )
             tasks.create_task(self._sync_endpoints())
             tasks.create_task(self._sync_remotes(tasks))
             tasks.create_task(self._sync_tunnels(inherited))
@@ -315,7 +317,7 @@ class AgentInstance:
             await self._context.nodes_changed.wait()
 
     def _policy_view(self) -> AgentView:
-        return AgentView(self._endpoints.entries, self.nodes(), tuple(self._remotes.values()))
+        return self._endpoints.entries, self.nodes(), tuple(self._remotes.values())
 
     def _with_enforcement(self, entries: Sequence[EndpointEntry]) -> tuple[EndpointEntry, ...]:
         enforced = self._policy.enforced

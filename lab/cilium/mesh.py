@@ -3,7 +3,7 @@
 - An agent runs while the "cilium-agent" container of its node's `k8s-app=cilium` pod runs. It takes its version from
   the image tag, resolves only the pod's hostAliases, and reads kube-system/cilium-config once at start-up.
 - The pod mounts two directories of the node's host tree: /var/lib/cilium/clustermesh (see `settings`) and
-  /var/run/cilium, which contains the agent's socket (see `api`).
+  /var/run/cilium, which contains the agent's socket (see `dbg.command`).
 - It needs list and watch permissions on the resources in `watch`, and full access to CiliumEndpoints and
   CiliumIdentities.
 - It expects its CiliumNode to have an InternalIP, a CiliumInternalIP and one pod CIDR.
@@ -169,14 +169,8 @@ class _AgentSupervisor:
             self._context.pods_changed.set()
 
     def _running_pod(self) -> KubeObject | None:
-        for pod in self._context.watch.pods:
-            if (
-                _is_agent(pod)
-                and pod["spec"].get("nodeName") == self._context.node.name
-                and _container_key(pod) is not None
-            ):
-                return pod
-        return None
+        local = (pod for pod in self._context.watch.pods if pod["spec"].get("nodeName") == self._context.node.name)
+        return next((pod for pod in local if _is_agent(pod) and _container_key(pod) is not None), None)
 
 
 def _is_agent(pod: KubeObject) -> bool:

@@ -6,8 +6,7 @@ Names and fields follow the Cilium Helm chart with Cluster Mesh enabled. `meshpr
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.lab.cilium.clustermesh_apiserver import ETCD_COMMAND
-from meshproof.lab.cilium.isolation import isolation_policy
-from meshproof.lab.cilium.policy.schema import policy_schema
+from meshproof.lab.cilium.policy.seed import isolation_policy, policy_schema
 from meshproof.lab.cilium.settings import FOLDER
 from meshproof.lab.cluster.manifests import (
     READ,

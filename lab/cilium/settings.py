@@ -61,14 +61,8 @@ class EtcdSettings:
     def to_yaml(self) -> str:
         """Return the contents of the file."""
         files = {"trusted-ca-file": self.ca, "key-file": self.key, "cert-file": self.certificate}
-        return "\n".join(
-            [
-                "endpoints:",
-                *(f"- {endpoint}" for endpoint in self.endpoints),
-                *(f"{name}: '{path}'" for name, path in files.items() if path is not None),
-                "",
-            ]
-        )
+        endpoints = "".join(f"- {endpoint}\n" for endpoint in self.endpoints)
+        return f"endpoints:\n{endpoints}" + "".join(f"{name}: '{path}'\n" for name, path in files.items() if path)
 
 
 def read_settings(text: str) -> EtcdSettings:

@@ -56,20 +56,15 @@ def database_access(folder: Path) -> DatabaseAccess:
 
 
 def _database_secrets(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
-    ca = _create_ca("meshproof-lab-database", directory)
+    ca = CertificateAuthority("meshproof-lab-database", _private_directory(directory))
     # Faults sign certificates with this key.
     ca.write_key()
     root = ca.issue(SUPERUSER, usages=_CLIENT_USAGES)
     secrets = {}
     for region in topology.regions:
         names = node_certificate_sans(plan, region.name)
-        node = ca.issue(
-            _NODE_CN,
-            usages=_PEER_USAGES,
-            names=names,
-            addresses=[LOOPBACK],
-            folder=_private_directory(directory / region.name),
-        )
+        folder = _private_directory(directory / region.name)
+        node = ca.issue(_NODE_CN, usages=_PEER_USAGES, names=names, addresses=[LOOPBACK], folder=folder)
         namespace = plan.namespace(region.name)
         secrets[region.name] = [
             _secret(namespace, plan.node_secret, ca, "node", node),
@@ -79,28 +74,19 @@ def _database_secrets(directory: Path, topology: LabTopology, plan: DatabasePlan
 
 
 def _dcs_secrets(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
-    ca = _create_ca("meshproof-lab-database-store", directory)
+    ca = CertificateAuthority("meshproof-lab-database-store", _private_directory(directory))
     client = ca.issue(_DCS_CLIENT_CN, usages=_CLIENT_USAGES)
     secrets = {}
     for region in topology.regions:
         namespace = plan.namespace(region.name)
         names = ("localhost", DCS_NAME, *pod_wildcards(DCS_NAME, namespace, plan.domain(region.name)))
-        node = ca.issue(
-            DCS_NAME,
-            usages=_PEER_USAGES,
-            names=names,
-            addresses=[LOOPBACK],
-            folder=_private_directory(directory / region.name),
-        )
+        folder = _private_directory(directory / region.name)
+        node = ca.issue(DCS_NAME, usages=_PEER_USAGES, names=names, addresses=[LOOPBACK], folder=folder)
         secrets[region.name] = [
             _secret(namespace, DCS_NODE_SECRET, ca, "node", node),
             _secret(namespace, DCS_CLIENT_SECRET, ca, "client", client),
         ]
     return secrets
-
-
-def _create_ca(name: str, directory: Path) -> CertificateAuthority:
-    return CertificateAuthority(name, _private_directory(directory))
 
 
 def _private_directory(path: Path) -> Path:

@@ -28,8 +28,8 @@ class AdminReader:
             url.hostname or "", url.port, timeout=_TIMEOUT_S, context=ssl.create_default_context(cafile=pki.ca)
         )
 
-    def get(self, path: str) -> bytes:
-        """The body of the answer.
+    def items(self, path: str) -> list[dict[str, Any]]:
+        """The objects of a list.
 
         Raises:
             UnreadableError: there is no answer, or it is not 200.
@@ -44,13 +44,4 @@ class AdminReader:
         if response.status != http.client.OK:
             text = body[:200].decode(errors="replace")
             raise UnreadableError(f"{self.region}: GET {path} gave {response.status}: {text}")
-        return body
-
-    def items(self, path: str) -> list[dict[str, Any]]:
-        """The objects of a list.
-
-        Raises:
-            UnreadableError: there is no answer, or it is not 200.
-        """
-        objects: list[dict[str, Any]] = json.loads(self.get(path))["items"]
-        return objects
+        return list(json.loads(body)["items"])

@@ -21,8 +21,7 @@ from pathlib import Path
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint
 from meshproof.lab.calico.policy.endpoints import pod_endpoints
-from meshproof.lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
-from meshproof.lab.calico.policy.objects import builtin_tiers
+from meshproof.lab.calico.policy.objects import NETWORK_POLICIES, builtin_tiers, read_network_policy
 from meshproof.lab.calico.resources import read_all
 from meshproof.lab.kube.client import NAMESPACES, PODS, ApiClient, ApiError, Reflector, synced
 from meshproof.lab.kube.objects import KubeObject

@@ -5,9 +5,6 @@ import shutil
 import uuid
 from pathlib import Path
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
-
 from meshproof.lab.cluster.dns import corefile
 from meshproof.lab.cluster.manifests import config_map
 from meshproof.lab.kubeadm import images, mesh
@@ -17,7 +14,7 @@ from meshproof.lab.runtime import netns
 from meshproof.lab.runtime.paths import LabFolder, host_tree
 from meshproof.lab.topology import LabNode, LabTopology
 from meshproof.provision.cluster_spec import Host
-from meshproof.provision.files import write_secret
+from meshproof.provision.pki import generate_ssh_key
 
 USER = "ubuntu"
 """As on a cloud image, so that the bootstrap stage goes through sudo."""
@@ -41,7 +38,7 @@ def ssh_host(folder: LabFolder, node: LabNode) -> Host:
 def write_disks(folder: LabFolder, topology: LabTopology) -> None:
     """Write the nodes' initial files, and store the client key and public host keys in `folder.ssh`."""
     folder.ssh.mkdir(mode=0o700, exist_ok=True)
-    client_key = _generate_key(folder.ssh / "id_ed25519")
+    client_key = generate_ssh_key(folder.ssh / "id_ed25519")
     archives = {"images.tar": images.archive()}
     if topology.simulated_cni:
         archives["cni.tar"] = images.stand_in_archive()
@@ -55,7 +52,7 @@ def write_disks(folder: LabFolder, topology: LabTopology) -> None:
         (host_tree(node.name) / "logs").symlink_to(folder.logs / node.name)
         for name, archive in archives.items():
             (disk / "etc/meshproof" / name).write_bytes(archive)
-        host_key = _generate_key(disk / "etc/ssh/ssh_host_ed25519_key")
+        host_key = generate_ssh_key(disk / "etc/ssh/ssh_host_ed25519_key")
         (folder.ssh / f"{node.name}.pub").write_text(host_key)
         known_hosts.append(f"{node.public_address},{node.address},{node.name} {host_key}\n")
         dns = {"Corefile": corefile(topology, topology.region(node.region))}
@@ -85,13 +82,6 @@ def _copy_image(disk: Path) -> None:
     shutil.copytree(_HERE / "node", disk)
     for path in (disk, *disk.rglob("*")):
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
-
-
-def _generate_key(file: Path) -> str:
-    """Write a private SSH key and return the public one."""
-    key = Ed25519PrivateKey.generate()
-    write_secret(file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()))
-    return key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
 
 def _write_pki(source: Path, target: Path) -> None:

@@ -12,7 +12,8 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
@@ -49,23 +50,6 @@ class NotReadyError(Exception):
     """A readiness condition does not hold."""
 
 
-class Deadline:
-    """A deadline shared by consecutive waits."""
-
-    def __init__(self, timeout: timedelta) -> None:
-        self._end = time.monotonic() + timeout.total_seconds()
-
-    def wait_for(self, check: Callable[..., Any], *arguments: Any) -> None:
-        """Retry a check until it passes; at the deadline, raise its last error."""
-        poll(
-            lambda: check(*arguments),
-            until=lambda _: True,
-            within=timedelta(seconds=self._end - time.monotonic()),
-            wait=_POLL_INTERVAL,
-            transient=lambda error: isinstance(error, NotReadyError | UnreadableError),
-        )
-
-
 def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = START_TIMEOUT) -> None:
     """Wait for the CNI on every node, and for pods, DNS and egress in every region.
 
@@ -73,31 +57,48 @@ def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = ST
         NotReadyError: a condition does not hold at the deadline.
         UnreadableError: an API server does not respond.
     """
-    deadline = Deadline(timeout)
+    deadline = time.monotonic() + timeout.total_seconds()
+
+    def wait_for(check: Callable[..., None], *arguments: object) -> None:
+        poll(
+            lambda: check(*arguments),
+            until=lambda _: True,
+            within=timedelta(seconds=deadline - time.monotonic()),
+            wait=_POLL_INTERVAL,
+            transient=lambda error: isinstance(error, NotReadyError | UnreadableError),
+        )
+
     by_cni = {Cni.CALICO_BGP: check_calico_node, Cni.CILIUM_CLUSTERMESH: check_cilium_node}
     check_node = by_cni[topology.cni] if topology.simulated_cni else check_native_node
     plan = database_of(topology.plan)
     for node in topology.nodes:
-        deadline.wait_for(check_node, topology, node)
+        wait_for(check_node, topology, node)
     for region in topology.regions:
         cluster = AdminReader(folder, region.name, f"https://127.0.0.1:{API_SERVER_PORT + region.index}")
         if plan.operator:
-            deadline.wait_for(check_operator, cluster, plan.namespace(region.name))
-        deadline.wait_for(check_pods, cluster)
-        deadline.wait_for(check_workloads, cluster)
-        deadline.wait_for(check_dns, region)
-        deadline.wait_for(check_egress, region)
+            wait_for(check_operator, cluster, plan.namespace(region.name))
+        wait_for(check_pods, cluster)
+        wait_for(check_workloads, cluster)
+        wait_for(check_dns, region)
+        wait_for(check_egress, region)
 
 
 def check_native_node(topology: LabTopology, node: LabNode) -> None:
     """Raise NotReadyError unless the node reaches kube-dns in every region, through kube-proxy and the VPC routes."""
     for region in topology.regions:
-        with netns.open_socket(node.netns, socket.AF_INET, socket.SOCK_STREAM) as client:
-            client.settimeout(0.5)
-            try:
-                client.connect((str(region.plan.dns_address), 53))
-            except OSError as error:
-                raise NotReadyError(f"{node.name} cannot connect to kube-dns of {region.name}: {error}") from None
+        with _client(node, socket.SOCK_STREAM, f"{node.name} cannot connect to kube-dns of {region.name}") as client:
+            client.connect((str(region.plan.dns_address), 53))
+
+
+@contextmanager
+def _client(node: LabNode, kind: int, failure: str) -> Iterator[socket.socket]:
+    """Open a socket on a node. An OSError in the block becomes a NotReadyError that starts with `failure`."""
+    with netns.open_socket(node.netns, socket.AF_INET, kind) as client:
+        client.settimeout(_RESPONSE_TIMEOUT_S)
+        try:
+            yield client
+        except OSError as error:
+            raise NotReadyError(f"{failure}: {error}") from None
 
 
 def check_routes(node: LabNode, expected: Sequence[IPv4Network]) -> None:
@@ -153,14 +154,10 @@ def check_dns(region: LabRegion) -> None:
     """Raise NotReadyError unless a node can resolve a name through the DNS ClusterIP."""
     name = region.plan.api_service_name
     address = region.plan.dns_address
-    with netns.open_socket(region.nodes[-1].netns, socket.AF_INET, socket.SOCK_DGRAM) as client:
-        client.settimeout(_RESPONSE_TIMEOUT_S)
-        try:
-            client.connect((str(address), 53))
-            client.send(_dns_query(name))
-            response = client.recv(512)
-        except OSError as error:
-            raise NotReadyError(f"{region.name}: DNS query to {address} failed: {error}") from None
+    with _client(region.nodes[-1], socket.SOCK_DGRAM, f"{region.name}: DNS query to {address} failed") as client:
+        client.connect((str(address), 53))
+        client.send(_dns_query(name))
+        response = client.recv(512)
     rcode = response[3] & 0x0F
     if rcode:
         raise NotReadyError(f"{region.name}: DNS at {address} returned RCODE {rcode} for {name}")
@@ -169,13 +166,9 @@ def check_dns(region: LabRegion) -> None:
 def check_egress(region: LabRegion) -> None:
     """Raise NotReadyError unless a node reaches the egress target, SNATed to its public address."""
     node = region.nodes[-1]
-    with netns.open_socket(node.netns, socket.AF_INET, socket.SOCK_STREAM) as client:
-        client.settimeout(_RESPONSE_TIMEOUT_S)
-        try:
-            client.connect((str(EGRESS.address), EGRESS.port))
-            source = client.recv(64).decode().strip()
-        except OSError as error:
-            raise NotReadyError(f"{node.name} cannot connect to {EGRESS.address}: {error}") from None
+    with _client(node, socket.SOCK_STREAM, f"{node.name} cannot connect to {EGRESS.address}") as client:
+        client.connect((str(EGRESS.address), EGRESS.port))
+        source = client.recv(64).decode().strip()
     if source != str(node.public_address):
         raise NotReadyError(f"{node.name} reached {EGRESS.address} from {source}, expected {node.public_address}")
 

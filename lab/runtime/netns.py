@@ -87,19 +87,13 @@ def inside(name: str) -> Iterator[None]:
         OSError: the namespace does not exist (FileNotFoundError) or cannot be entered.
     """
     target = path(name)
-    original_fd = os.open(_CURRENT_NETNS, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        target_fd = os.open(target, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            _setns(target_fd, target)
-        finally:
-            os.close(target_fd)
+    with Path(_CURRENT_NETNS).open("rb", buffering=0) as original:
+        with target.open("rb", buffering=0) as namespace:
+            _setns(namespace.fileno(), target)
         try:
             yield
         finally:
-            _setns(original_fd, _CURRENT_NETNS)
-    finally:
-        os.close(original_fd)
+            _setns(original.fileno(), _CURRENT_NETNS)
 
 
 def open_socket(name: str, family: int, kind: int, proto: int = 0) -> socket.socket:

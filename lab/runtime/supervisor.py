@@ -18,7 +18,6 @@ import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from types import FrameType
 
 from meshproof.lab.runtime import kernel
 from meshproof.lab.runtime.netns import NETNS_DIR, loopback_up
@@ -195,9 +194,5 @@ def _wake_on_signals() -> int:
     reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(writer)
     for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, _noop_handler)
+        signal.signal(number, lambda *_: None)  # PID 1 receives only the signals that it has a handler for
     return reader
-
-
-def _noop_handler(_number: int, _frame: FrameType | None) -> None:
-    """Do nothing: PID 1 receives only the signals that it has a handler for."""

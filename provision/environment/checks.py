@@ -24,13 +24,11 @@ from meshproof.model.plan import (
 )
 from meshproof.model.tier import Tier
 from meshproof.model.values import serialize_port_range
-from meshproof.provision.environment.cni_checks import check_cni
-from meshproof.provision.environment.database_checks import check_database
 from meshproof.provision.environment.errors import Location, Problem, one_of
-from meshproof.provision.environment.gate_checks import check_gate
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.policy_checks import check_policy
 from meshproof.provision.environment.provider_checks import check_provider
+from meshproof.provision.environment.section_checks import check_cni, check_database, check_gate
 from meshproof.provision.environment.sections.provider import AwsSettings, SshSettings
 
 RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}

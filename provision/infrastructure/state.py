@@ -7,8 +7,6 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from filelock import FileLock, Timeout
 
 from meshproof.provision.bootstrap.ssh import RemoteHost
@@ -136,14 +134,6 @@ class StateDirectory:
         temporary = self.path / f"{name}.new"
         write_secret(temporary, text.encode())
         return temporary.replace(self.path / name)
-
-    def generate_key(self) -> str:
-        """Write a new SSH client key and return its public half."""
-        key = Ed25519PrivateKey.generate()
-        pem, openssh = serialization.Encoding.PEM, serialization.Encoding.OpenSSH
-        private = key.private_bytes(pem, serialization.PrivateFormat.OpenSSH, serialization.NoEncryption())
-        write_secret(self.identity_file, private)
-        return key.public_key().public_bytes(openssh, serialization.PublicFormat.OpenSSH).decode()
 
     def clear(self) -> None:
         """Delete keys, kubeconfigs and the run. The logs stay: error messages point to them."""

@@ -10,12 +10,12 @@ from typing import Any, ClassVar, TypeVar
 
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Plan
-from meshproof.provision.cloud.az import Az
+from meshproof.provision.cloud.azure import Az
 from meshproof.provision.cloud.tags import OUTAGES_TAG
 from meshproof.provision.outages import OutageError, OutageRequest
 from meshproof.provision.outages.cloud import require_nodes, run_steps
+from meshproof.provision.outages.journal import Remedy
 from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
-from meshproof.provision.outages.recovery import Remedy
 
 T = TypeVar("T")
 Json = dict[str, Any]

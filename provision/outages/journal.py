@@ -1,6 +1,8 @@
 """A write-ahead journal of injected outages, from which another process can roll them back.
 
 Each environment has one JSON file (mode 0600): in its state directory, or under `outages/` if it is attached.
+
+A remedy is a rollback action: a frozen dataclass with JSON-compatible fields, which must not contain secrets.
 """
 
 import hashlib
@@ -10,20 +12,58 @@ import re
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
+from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar, Protocol, cast
 
 from meshproof.model.fleet import Fleet
 from meshproof.provision.files import labs_root, state_home
-from meshproof.provision.outages import OutageError, OutageRequest, recovery
-from meshproof.provision.outages.recovery import Remedy
+from meshproof.provision.outages import OutageError, OutageRequest
 from meshproof.provision.process import Process
+
+KINDS = {
+    "aws-instances": "meshproof.provision.outages.aws:StoppedInstances",
+    "aws-network-acl": "meshproof.provision.outages.aws:DenyEntries",
+    "azure-peerings": "meshproof.provision.outages.azure:DeletedPeerings",
+    "azure-vms": "meshproof.provision.outages.azure:StoppedMachines",
+    "lab": "meshproof.lab.outages:LabRemedy",
+    "partition": "meshproof.provision.outages.partition:NftPartition",
+    "replicas": "meshproof.provision.outages.replicas:RestoreReplicas",
+    "probe-pods": "meshproof.provision.outages.probe_pods:DeleteProbePods",
+    "schedulable": "meshproof.provision.outages.cordon:UncordonNode",
+}
+"""Kind of remedy -> "module:class". Imported only when a journal holds one."""
 
 JOURNAL_FILE = "outage.json"
 """The journal's file name in a state directory."""
 
 RUNS_SUFFIX = ".runs"
 """Suffix of the directory beside an environment's journal that holds a journal for each run."""
+
+
+class Remedy(Protocol):
+    """Rolls back one part of an outage."""
+
+    kind: ClassVar[str]
+
+    @property
+    def region(self) -> str:
+        """The region that it restores; "" if it is not specific to one."""
+
+    def apply(self) -> str:
+        """Roll back idempotently, verify the result, and describe it in one line. Raises `OutageError`."""
+
+
+def to_json(remedy: Remedy) -> dict[str, Any]:
+    """Serialize a remedy."""
+    return {"kind": remedy.kind, **asdict(cast(Any, remedy))}
+
+
+def from_json(data: dict[str, Any]) -> Remedy:
+    """Deserialize a remedy. Raises `KeyError` for an unknown kind and `TypeError` for mismatched fields."""
+    fields = dict(data)
+    module, _, name = KINDS[fields.pop("kind")].partition(":")
+    return cast(Remedy, getattr(import_module(module), name)(**fields))
 
 
 @dataclass(frozen=True)
@@ -73,7 +113,7 @@ class Journal:
                 **{
                     **data,
                     "owner": Process(**data["owner"]),
-                    "remedies": tuple(map(recovery.from_json, data["remedies"])),
+                    "remedies": tuple(map(from_json, data["remedies"])),
                 }
             )
         except FileNotFoundError:
@@ -146,7 +186,7 @@ class Journal:
     def _store(self, entry: JournalEntry) -> None:
         data: dict[str, Any] = {
             **asdict(replace(entry, remedies=())),
-            "remedies": list(map(recovery.to_json, entry.remedies)),
+            "remedies": list(map(to_json, entry.remedies)),
         }
         temporary = self.path.with_suffix(".new")
         try:

@@ -10,8 +10,7 @@ from types import FrameType
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest
-from meshproof.provision.outages.journal import journal_of
-from meshproof.provision.outages.recovery import Remedy
+from meshproof.provision.outages.journal import Remedy, journal_of
 
 TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 

@@ -5,17 +5,23 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.kube.database import (
-    STATEFUL_SET,
-    controller_of,
-)
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.database import STATEFUL_SET, controller_of
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.model.plan import BgpTopology, Cni, RegionPlan
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest
 from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
 from meshproof.provision.outages.partition import plan_partition
-from meshproof.provision.outages.pods import TargetPods, delete_targets, find_database_pods, wait_for_termination
+from meshproof.provision.outages.pods import (
+    TargetPods,
+    delete_targets,
+    find_database_pods,
+    find_targets,
+    kill_all,
+    wait_for_termination,
+)
 from meshproof.provision.outages.replicas import (
     DEPLOYMENTS,
     STATEFUL_SETS,
@@ -26,11 +32,14 @@ from meshproof.provision.outages.replicas import (
     start_timer,
     with_timer,
 )
-from meshproof.provision.outages.routing import routing_pods
-from meshproof.provision.outages.sigkill import kill_all
 
 OPERATOR_DELAY = timedelta(seconds=30)
 """An operator's timer fires this much later, so that it finds its StatefulSet as it left it."""
+
+CONTROL_PLANE_SELECTORS = {
+    Cni.CALICO_BGP: "k8s-app=calico-node",
+    Cni.CILIUM_CLUSTERMESH: "k8s-app=clustermesh-apiserver",
+}
 
 
 class KubernetesOutages:
@@ -121,3 +130,31 @@ class KubernetesOutages:
 
     def _pods(self, region: str, limit: int | None = None) -> TargetPods:
         return find_database_pods(self._fleet.cluster(region), self._plan, limit)
+
+
+def routing_pods(fleet: Fleet, region: str) -> TargetPods:
+    """Return calico-node on the region's route reflectors, or its clustermesh-apiserver pods. Raises OutageError."""
+    handle, cni = fleet.cluster(region), fleet.plan.cni
+    with connected(handle, OutageError) as api:
+        pods = api.items("/api/v1/pods", labelSelector=CONTROL_PLANE_SELECTORS[cni])
+        namespaces = {str(pod["metadata"]["namespace"]) for pod in pods}
+        reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
+    if not namespaces:
+        raise OutageError(
+            "the region has no mesh control plane pods", where=region, expected=CONTROL_PLANE_SELECTORS[cni]
+        )
+    if fleet.plan.bgp is not BgpTopology.ROUTE_REFLECTORS:  # no node has a special role, so any one will do
+        reflectors = frozenset({max(pod["spec"].get("nodeName", "") for pod in pods)})
+    return find_targets(
+        handle,
+        min(namespaces),
+        CONTROL_PLANE_SELECTORS[cni],
+        lambda pod: cni is not Cni.CALICO_BGP or pod["spec"].get("nodeName") in reflectors,
+    )
+
+
+def _reflectors(api: Cluster, region: RegionPlan) -> frozenset[str]:
+    if region.route_reflector_nodes or not region.route_reflector_selector:
+        return frozenset(region.route_reflector_nodes)
+    nodes = api.items("/api/v1/nodes", labelSelector=region.route_reflector_selector)
+    return frozenset(str(node["metadata"]["name"]) for node in nodes)

@@ -12,7 +12,7 @@ import pytest
 
 from meshproof.analysis.parsers.bird import parse_protocols, parse_routes
 from meshproof.lab.faults.control import LabControl
-from meshproof.lab.faults.steps.calico.bird import birdcl
+from meshproof.lab.faults.steps.calico import birdcl
 from meshproof.lab.faults.steps.node import node_location
 from meshproof.lab.topology import TOPOLOGIES, aws_calico
 from meshproof.provision.lab_options import AWS_CALICO

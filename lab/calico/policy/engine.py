@@ -19,18 +19,19 @@ from meshproof.lab.calico.policy.endpoints import (
     pod_endpoints,
     policy_fields,
 )
-from meshproof.lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
 from meshproof.lab.calico.policy.objects import (
     GLOBAL_POLICIES,
     GLOBAL_SETS,
     NAMESPACE_LABEL,
     NAMESPACE_PREFIX,
+    NETWORK_POLICIES,
     POLICIES,
     SETS,
     TIERS,
     FelixNetworkSet,
     FelixPolicy,
     builtin_tiers,
+    read_network_policy,
     read_network_set,
     read_policy,
     read_tier,

@@ -1,17 +1,25 @@
-"""Implement the `cilium-dbg` and `cilium-health` command lines that meshproof uses."""
+"""Implement the `cilium-dbg` and `cilium-health` command lines that meshproof uses, on the agent's Unix socket.
+
+A request is one line of JSON, {"argv": ["cilium-dbg", "status", "-o", "json"]}, and so is the reply:
+{"code": 0, "out": "...", "err": ""}.
+"""
 
 import asyncio
 import base64
+import json
+import logging
+import socket
+import struct
 from argparse import ArgumentParser, Namespace
-from collections.abc import Callable, Mapping
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from pathlib import Path, PurePosixPath
 from typing import Protocol
 
 from meshproof.lab.cilium import keys
-from meshproof.lab.cilium.api import CliReply, CliRequest, error_reply
 from meshproof.lab.cilium.connection import BadCertificateError, EtcdError, EtcdTarget
 from meshproof.lab.cilium.dbg import output
 from meshproof.lab.cilium.dbg.output import to_json
@@ -20,6 +28,13 @@ from meshproof.lab.cilium.remote import KvstoreAccess
 from meshproof.lab.cilium.settings import FOLDER, SettingsError, read_file, read_settings, read_tls, split_endpoint
 from meshproof.lab.cilium.state import AgentState, NodeHealth
 from meshproof.lab.runtime.kernel import KernelError
+
+log = logging.getLogger(__name__)
+
+SOCKET = "var/run/cilium/cilium.sock"
+"""Relative to the node's host tree."""
+
+_MAX_REQUEST_BYTES = 1 << 20
 
 _RENDERERS: Mapping[str, Callable[[AgentState], str]] = {
     "status": output.status,
@@ -35,6 +50,65 @@ _PARSER.add_argument("positionals", nargs="*")
 _PARSER.add_argument("--recursive", action="store_true")
 for _option in ("--output -o", "--kvstore", "--kvstore-opt", "--key", "--value"):
     _PARSER.add_argument(*_option.split(), nargs="?", default="")
+
+
+@dataclass(frozen=True)
+class CliRequest:
+    """The client's command line and process ID."""
+
+    argv: tuple[str, ...]
+    pid: int
+
+
+@dataclass(frozen=True)
+class CliReply:
+    """The client's stdout, stderr and exit code."""
+
+    out: str = ""
+    err: str = ""
+    code: int = 0
+
+
+def error_reply(text: str, code: int = 1) -> CliReply:
+    """Return a reply that only prints an error."""
+    return CliReply(err=text.rstrip("\n") + "\n", code=code)
+
+
+async def serve(path: Path, handler: Callable[[CliRequest], Awaitable[CliReply]]) -> None:
+    """Serve until cancelled, then remove the socket."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.unlink(missing_ok=True)
+
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError, ValueError):
+            argv = _argv(await reader.readline())
+            try:
+                reply = await handler(CliRequest(argv, _peer_pid(writer)))
+            except Exception:  # a bug in one command must not stop the server
+                log.exception("command %s failed", argv)
+                reply = error_reply("Error: internal agent error")
+            writer.write(json.dumps(asdict(reply)).encode() + b"\n")
+            await writer.drain()
+        writer.close()
+
+    server = await asyncio.start_unix_server(handle_connection, path, limit=_MAX_REQUEST_BYTES)
+    path.chmod(0o600)
+    try:
+        async with server:
+            await server.serve_forever()
+    finally:
+        path.unlink(missing_ok=True)
+
+
+def _argv(line: bytes) -> tuple[str, ...]:
+    argv: Sequence[object] = json.loads(line)["argv"]
+    return tuple(map(str, argv))
+
+
+def _peer_pid(writer: asyncio.StreamWriter) -> int:
+    sock: socket.socket = writer.get_extra_info("socket")
+    pid, _, _ = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")))
+    return int(pid)
 
 
 class AgentApi(Protocol):

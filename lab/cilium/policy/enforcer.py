@@ -8,7 +8,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from ipaddress import IPv4Address
 
 from meshproof.lab.cilium.cni import device_name
@@ -42,14 +41,8 @@ POLICY_SETUP_TIMEOUT_S = 5.0
 _DEBOUNCE_S = 0.02
 _RETRY_MIN_S, _RETRY_MAX_S = 0.1, 2.0
 
-
-@dataclass(frozen=True)
-class AgentView:
-    """An agent's current local endpoints, known nodes and remote clusters."""
-
-    endpoints: Collection[EndpointEntry]
-    nodes: Iterable[NodeEntry]
-    remotes: Collection[RemoteClusterSync]
+AgentView = tuple[Collection[EndpointEntry], Iterable[NodeEntry], Collection[RemoteClusterSync]]
+"""An agent's current local endpoints, known nodes and remote clusters."""
 
 
 class PolicyEnforcer:
@@ -159,17 +152,17 @@ class PolicyEnforcer:
         return tuple(sorted(specs, key=lambda spec: spec.name))
 
     def _translate(self, settings: EnforcementSettings) -> tuple[PodRules, ...]:
-        view, policies = self._view(), self._read_policies()
+        endpoints, nodes, remotes = self._view()
+        policies = self._read_policies()
         pods = [
-            EnforcedEndpoint(entry.address, entry.labels, entry.device, self._named_ports(entry))
-            for entry in view.endpoints
+            EnforcedEndpoint(entry.address, entry.labels, entry.device, self._named_ports(entry)) for entry in endpoints
         ]
         for pod in pods:
             self._admitted.pop(pod.device, None)
         pods += self._admitted.values()
         if not policies and settings.mode is not EnforcementMode.ALWAYS:
             return ()
-        return translate(pods, policies, build_policy_ipcache(self._watch, view.nodes, view.remotes), settings)
+        return translate(pods, policies, build_policy_ipcache(self._watch, nodes, remotes), settings)
 
     def _named_ports(self, entry: EndpointEntry) -> dict[tuple[str, str], int]:
         pod = self._watch.pods.get(entry.pod, entry.namespace)

@@ -12,13 +12,12 @@ from meshproof.lab.calico.control_plane import (
     TYPHA,
     remote_cluster_name,
 )
-from meshproof.lab.calico.federated_services import SELECTOR
+from meshproof.lab.calico.federation import SELECTOR
 from meshproof.lab.calico.resources import empty_block
 from meshproof.lab.calico.seed import CALICO_VERSION
 from meshproof.lab.faults.expectations import FEDERATION_DOWN
 from meshproof.lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch
-from meshproof.lab.faults.steps.calico import CALICO
-from meshproof.lab.faults.steps.calico.bird import EditBirdConfig, bird_shows
+from meshproof.lab.faults.steps.calico import CALICO, EditBirdConfig, bird_shows
 from meshproof.lab.faults.steps.node import cannot_connect, drop_on_node, run_in_node
 from meshproof.lab.faults.steps.objects import EditSecret, SecretData, create_service, set_image_tag
 from meshproof.lab.faults.steps.untrusted_ca import untrusted_ca_pem

@@ -6,9 +6,8 @@ from meshproof.lab.cilium.keys import NODES, config_key
 from meshproof.lab.cilium.settings import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
 from meshproof.lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST, ids
 from meshproof.lab.faults.model import Confirm, Control, Create, Fault, NftFilter, Patch
-from meshproof.lab.faults.steps.cilium import DEPLOYMENTS, SYSTEM
-from meshproof.lab.faults.steps.cilium.components import KVSTORE, WithRestart, reconfigure_agents
-from meshproof.lab.faults.steps.cilium.kvstore import PutKvstoreKey, is_restoring, remove_key, restore_deleted
+from meshproof.lab.faults.steps.cilium import DEPLOYMENTS, KVSTORE, SYSTEM, WithRestart, reconfigure_agents
+from meshproof.lab.faults.steps.kvstore import PutKvstoreKey, is_restoring, remove_key, restore_deleted
 from meshproof.lab.faults.steps.node import (
     SYN,
     cannot_connect,

@@ -6,14 +6,13 @@ from meshproof.lab.cilium.datapath import MTU_SETTING, ROUTE_MTU, VXLAN_OVERHEAD
 from meshproof.lab.faults.model import Confirm, Fault, Step
 from meshproof.lab.faults.mtu import path_mtu
 from meshproof.lab.faults.mtu.path_mtu import LOW_MTU, LOW_TUNNEL_MTU
-from meshproof.lab.faults.steps.cilium.components import (
+from meshproof.lab.faults.steps.cilium import (
     SetTunnelMapEntry,
     reconfigure_agents,
     tunnel_map_has,
     tunnel_route,
 )
-from meshproof.lab.faults.steps.tun_relay import TunRelay
-from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.faults.steps.tunnel import TunRelay, tunnel_of
 from meshproof.lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
 from meshproof.model.layer import Layer
 

@@ -19,8 +19,8 @@ from meshproof.lab.faults.policy.enforcement import (
     policy_fault,
     undeclared_allow_rules,
 )
-from meshproof.lab.faults.steps.calico import CALICO
-from meshproof.lab.faults.steps.calico.policy import (
+from meshproof.lab.faults.steps.calico import (
+    CALICO,
     DATABASE,
     POLICY,
     CreateNetworkSet,

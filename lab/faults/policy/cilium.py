@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from meshproof.lab.cilium.isolation import CLUSTER_KEY, NAMESPACE_KEY
 from meshproof.lab.cilium.keys import NAMESPACE_ANNOTATION
+from meshproof.lab.cilium.policy.seed import CLUSTER_KEY, NAMESPACE_KEY
 from meshproof.lab.faults.expectations import DENIALS, ids
 from meshproof.lab.faults.model import Delete, Fault, Patch
 from meshproof.lab.faults.policy.enforcement import (
@@ -13,8 +13,7 @@ from meshproof.lab.faults.policy.enforcement import (
     policy_fault,
     undeclared_allow_rules,
 )
-from meshproof.lab.faults.steps.cilium.components import reconfigure_agents
-from meshproof.lab.faults.steps.cilium.policy import (
+from meshproof.lab.faults.steps.cilium import (
     FROM_CLIENTS,
     FROM_DATABASE,
     POLICY,
@@ -27,6 +26,7 @@ from meshproof.lab.faults.steps.cilium.policy import (
     including,
     misspell_field,
     peer_is_unknown,
+    reconfigure_agents,
     remove_cluster_label,
     rule_comment,
     rule_has,

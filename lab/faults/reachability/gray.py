@@ -27,8 +27,7 @@ from meshproof.lab.faults.steps.node import (
     node_location,
     python,
 )
-from meshproof.lab.faults.steps.tun_relay import TunRelay
-from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.faults.steps.tunnel import TunRelay, tunnel_of
 from meshproof.lab.topology import LabNode, LabTopology
 from meshproof.model.formatting import qualify_name
 from meshproof.model.layer import Layer

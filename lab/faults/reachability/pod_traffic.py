@@ -15,8 +15,7 @@ from meshproof.lab.faults.steps.node import (
     node_location,
     source_nat,
 )
-from meshproof.lab.faults.steps.tun_relay import TunRelay
-from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.faults.steps.tunnel import TunRelay, tunnel_of
 from meshproof.lab.topology import LabNode, LabTopology
 from meshproof.model.layer import Layer
 

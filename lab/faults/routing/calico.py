@@ -6,9 +6,11 @@ from meshproof.lab.calico.birdconfig import IPIP_DEVICE
 from meshproof.lab.calico.resources import REFLECTOR_ANNOTATION
 from meshproof.lab.faults.expectations import BGP_DOWN, MESH_PATHS, REMOTE_DNS, ids
 from meshproof.lab.faults.model import Delete, Fault, NftFilter, Patch
-from meshproof.lab.faults.steps.calico import BGP_CONFIGURATION, CALICO, FELIX_CONFIGURATION
-from meshproof.lab.faults.steps.calico.bird import (
+from meshproof.lab.faults.steps.calico import (
+    BGP_CONFIGURATION,
     BIRDCL,
+    CALICO,
+    FELIX_CONFIGURATION,
     EditBirdConfig,
     bird_shows,
     disable_session,

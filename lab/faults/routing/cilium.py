@@ -7,9 +7,12 @@ from meshproof.lab.cilium.keys import NODES
 from meshproof.lab.cilium.settings import CLUSTERMESH_SECRET
 from meshproof.lab.faults.expectations import KVSTORE_UNREACHABLE, MESH_PATHS, POD_SNAT, REMOTE_STATE_LOST, ids
 from meshproof.lab.faults.model import Create, Delete, Fault, Patch, RunCommand
-from meshproof.lab.faults.steps.cilium import CILIUM_NODES, DEPLOYMENTS, IDENTITIES, SYSTEM
-from meshproof.lab.faults.steps.cilium.components import (
+from meshproof.lab.faults.steps.cilium import (
+    CILIUM_NODES,
+    DEPLOYMENTS,
+    IDENTITIES,
     KVSTORE,
+    SYSTEM,
     CleanUpIdentities,
     SetTunnelMapEntry,
     WithRestart,
@@ -18,7 +21,7 @@ from meshproof.lab.faults.steps.cilium.components import (
     tunnel_map_has,
     tunnel_route,
 )
-from meshproof.lab.faults.steps.cilium.kvstore import is_restoring, remove_key, restore_deleted
+from meshproof.lab.faults.steps.kvstore import is_restoring, remove_key, restore_deleted
 from meshproof.lab.faults.steps.node import (
     SYN,
     cannot_connect,

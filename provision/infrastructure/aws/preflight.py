@@ -7,7 +7,7 @@ from meshproof.provision.cloud.ec2 import Ec2, Json, client
 from meshproof.provision.environment.sections.provider import AwsSettings
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.infrastructure import require_capacity, require_public_administrator, require_quota
-from meshproof.provision.infrastructure.aws.security_group import ingress_rules
+from meshproof.provision.infrastructure.aws.resources import ingress_rules
 
 CANONICAL = "099720109477"
 UBUNTU = "ubuntu/images/hvm-ssd-gp3/ubuntu-noble-24.04-amd64-server-*"

@@ -22,7 +22,7 @@ from meshproof.provision.infrastructure import (
     planned_nodes,
     public_keys,
 )
-from meshproof.provision.infrastructure.aws import preflight, resources, security_group
+from meshproof.provision.infrastructure.aws import preflight, resources
 from meshproof.provision.infrastructure.aws.resources import ensure, state_of
 from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
 from meshproof.provision.steps import Step, StepContext, StepRunner
@@ -119,7 +119,7 @@ class AwsInfrastructure:
         if not table.get("Associations"):
             link("associate_route_table", RouteTableId=ids.route_table, SubnetId=ids.subnet)
         _ensure_route(ec2, ids, ANYWHERE, "GatewayId", gateway["InternetGatewayId"])
-        security_group.reconcile(ec2, group, security_group.ingress_rules(self.plan, region))
+        resources.reconcile_ingress(ec2, group, resources.ingress_rules(self.plan, region))
         return ids
 
     def _ensure_peerings(self, run: ProvisioningRun, vpcs: Mapping[str, VpcIds], ec2: Ec2) -> None:

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.model.plan import Plan, RegionPlan
-from meshproof.provision.cloud.az import PROCESSES, Az
+from meshproof.provision.cloud.azure import PROCESSES, Az
 from meshproof.provision.cloud.tags import RUN_TAG
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.environment.sections.provider import AzureSettings

@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 from kubernetes import client, config
 
-from meshproof.lab.calico.federated_services import SELECTOR
+from meshproof.lab.calico.federation import SELECTOR
 from meshproof.lab.cluster.manifests import PAUSE_IMAGE
 from tests.lab.polling import eventually
 

@@ -8,9 +8,9 @@ import pytest
 
 from meshproof.lab.calico import credentials
 from meshproof.lab.calico.birdconfig import node_sessions, render
+from meshproof.lab.calico.federation import RemoteConfigError, read_access
 from meshproof.lab.calico.operator import check_workloads
 from meshproof.lab.calico.resources import BadObjectError, SecretKeyRef, read_passwords
-from meshproof.lab.calico.typha import RemoteConfigError, read_access
 from meshproof.lab.kube.pki import create_cluster_pki
 
 
@@ -120,7 +120,7 @@ HEALTHY = (
     ],
 )
 def test_tigera_status_reflects_workloads(workloads, available, progressing, degraded):
-    statuses = {condition["type"]: condition["status"] for condition in check_workloads(workloads).conditions}
+    statuses = {condition["type"]: condition["status"] for condition in check_workloads(workloads)}
     assert statuses == {"Available": available, "Progressing": progressing, "Degraded": degraded}
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshproof.lab.calico.federated_services import SELECTOR, federated_slices
+from meshproof.lab.calico.federation import SELECTOR, federated_slices
 
 TCP = {"name": "tcp", "port": 20257, "protocol": "TCP"}
 

@@ -7,11 +7,11 @@ import pytest
 from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, World
 from meshproof.lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint, selectable_set
 from meshproof.lab.calico.policy.endpoints import inherited_labels, pod_endpoints
-from meshproof.lab.calico.policy.kubernetes import read_network_policy
 from meshproof.lab.calico.policy.objects import (
     NAMESPACE_LABEL,
     NAMESPACE_PREFIX,
     builtin_tiers,
+    read_network_policy,
     read_network_set,
     read_policy,
     read_tier,

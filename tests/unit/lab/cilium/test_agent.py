@@ -12,9 +12,9 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from types import SimpleNamespace
 
-from meshproof.lab.cilium import api, cluster_view, keys
+from meshproof.lab.cilium import cluster_view, keys
 from meshproof.lab.cilium.clustermesh_apiserver import exported_state
-from meshproof.lab.cilium.dbg import program
+from meshproof.lab.cilium.dbg import command, program
 from meshproof.lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints
 from meshproof.lab.cilium.settings import CLUSTERMESH_SECRET, REMOTE_SECRET, SettingsMounts
 from meshproof.lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, NAMESPACE
@@ -233,12 +233,12 @@ def test_client_relays_output_and_exit_code(tmp_path):
     copy.write_text(Path(program.__file__).read_text().replace(program.SOCKET, str(tmp_path / "cilium.sock")))
     requests = []
 
-    async def handler(request: api.CliRequest) -> api.CliReply:
+    async def handler(request: command.CliRequest) -> command.CliReply:
         requests.append(request.argv)
-        return api.CliReply("out\n", "err\n", 3)
+        return command.CliReply("out\n", "err\n", 3)
 
     async def scenario():
-        server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", handler))
+        server = asyncio.create_task(command.serve(tmp_path / "cilium.sock", handler))
         await wait_until((tmp_path / "cilium.sock").exists)
         run = await asyncio.to_thread(
             subprocess.run, [sys.executable, copy, "status", "-o", "json"], capture_output=True, text=True
@@ -256,11 +256,11 @@ def test_client_relays_output_and_exit_code(tmp_path):
 
 
 def test_server_survives_handler_error(tmp_path):
-    async def handler(request: api.CliRequest) -> api.CliReply:
+    async def handler(request: command.CliRequest) -> command.CliReply:
         raise RuntimeError(request.argv)
 
     async def scenario():
-        server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", handler))
+        server = asyncio.create_task(command.serve(tmp_path / "cilium.sock", handler))
         await wait_until((tmp_path / "cilium.sock").exists)
         for _ in range(2):
             reader, writer = await asyncio.open_unix_connection(tmp_path / "cilium.sock")

@@ -12,9 +12,8 @@ import pytest
 
 from meshproof.analysis.parsers import cilium as parsers
 from meshproof.analysis.parsers.kvstoremesh import parse_troubleshoot
-from meshproof.lab.cilium.api import CliRequest
 from meshproof.lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
-from meshproof.lab.cilium.dbg.command import run_command
+from meshproof.lab.cilium.dbg.command import CliRequest, run_command
 from meshproof.lab.cilium.etcd import EtcdClient
 from meshproof.lab.cilium.remote import KvstoreAccess
 from meshproof.lab.cilium.state import NodeHealth

@@ -3,7 +3,7 @@
 import pytest
 
 from meshproof.lab.faults.model import CommandOutput
-from meshproof.lab.faults.steps.calico.bird import EditBirdConfig, rejects_after_restart
+from meshproof.lab.faults.steps.calico import EditBirdConfig, rejects_after_restart
 from meshproof.lab.topology import aws_calico
 
 EAST, OHIO, _ = aws_calico("faults").regions

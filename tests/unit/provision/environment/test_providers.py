@@ -16,7 +16,7 @@ from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.infrastructure.aws import preflight
-from meshproof.provision.infrastructure.aws.security_group import ingress_rules
+from meshproof.provision.infrastructure.aws.resources import ingress_rules
 from meshproof.provision.infrastructure.azure.stage import AzureInfrastructure
 from tests.topologies import vary
 from tests.unit.analysis.underlay.cloud_world import aws, violated

@@ -12,7 +12,7 @@ import pytest
 
 from meshproof.lab.topology import aws_calico
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet, OutageMode
-from meshproof.provision.outages import OutageError, OutageRequest, recovery
+from meshproof.provision.outages import OutageError, OutageRequest, journal
 from meshproof.provision.outages.journal import Journal, journal_of, journals_of
 from meshproof.provision.outages.journaled import JournaledOutages, OutageSteps
 from meshproof.provision.process import Process
@@ -44,7 +44,7 @@ class Deleted:
 def home(tmp_path, monkeypatch):
     """Use a temporary state directory and register the test remedy."""
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "home"))
-    monkeypatch.setitem(recovery.KINDS, Deleted.kind, "remedies_of_this_test:Deleted")
+    monkeypatch.setitem(journal.KINDS, Deleted.kind, "remedies_of_this_test:Deleted")
     monkeypatch.setitem(sys.modules, "remedies_of_this_test", SimpleNamespace(Deleted=Deleted))
 
 

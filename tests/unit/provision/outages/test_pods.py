@@ -10,7 +10,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ApiError, ExecFailed
 from meshproof.kube.exec import ExecResult
 from meshproof.model.fleet import Capability, OutageMode
-from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas, sigkill
+from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas
 from meshproof.provision.outages.journal import journal_of
 from meshproof.provision.outages.journaled import JournaledOutages
 from meshproof.provision.provider import allow_disruption
@@ -99,13 +99,13 @@ class FakeApi:
 
     def start(self, _namespace, name, _command, *, container):
         assert container == "db"
-        return FakeShell(name, self.log, "" if name == self.without_shell else sigkill.READY, self.kill_result)
+        return FakeShell(name, self.log, "" if name == self.without_shell else pods.READY, self.kill_result)
 
 
 @pytest.fixture
 def api(fleet, connect):
     double = FakeApi(database_of(fleet.plan))
-    for module in (kubernetes, sigkill, pods, replicas):
+    for module in (kubernetes, pods, replicas):
         connect(module, double)
     return double
 
@@ -151,7 +151,7 @@ def test_kills_nothing_if_a_pod_has_no_shell(api, outages):
     [(ExecResult(1, b"", b"sh: kill: (1) - Permission denied\n"), "Permission denied"), (None, "no status")],
 )
 def test_container_that_survives_is_not_shut_down_instead(api, outages, monkeypatch, mode, result, message):
-    monkeypatch.setattr(sigkill, "EXEC_TIMEOUT", timedelta(0))
+    monkeypatch.setattr(pods, "EXEC_TIMEOUT", timedelta(0))
     api.kill_result = result
     with pytest.raises(OutageError, match=f"survived the kill: .*{message}"):
         outages.begin(OutageRequest(mode, (EAST,)))
@@ -166,8 +166,8 @@ def test_kubelet_confirms_a_kill_without_exit_code(api, outages, status):
 
 
 def test_script_reports_a_denied_signal():
-    script = sigkill.SCRIPT.replace("kill", "false")
-    assert subprocess.run(["sh", "-c", script], input=b"go\n\n", check=False).returncode == sigkill.REFUSED
+    script = pods.SCRIPT.replace("kill", "false")
+    assert subprocess.run(["sh", "-c", script], input=b"go\n\n", check=False).returncode == pods.REFUSED
 
 
 def test_rejects_host_pid(api, outages):
@@ -210,7 +210,7 @@ def test_refuses_undeclared_operator_and_unowned_pods(api, outages, owners, mess
 
 @pytest.mark.parametrize(("line", "signals"), [("go\n", 2), ("", 0)])
 def test_closing_the_stream_kills_nothing(line, signals):
-    script = sigkill.SCRIPT.replace("kill", "echo signal")
+    script = pods.SCRIPT.replace("kill", "echo signal")
     result = subprocess.run(["sh", "-c", script], input=line, capture_output=True, text=True, check=False)
     assert result.stdout.count("signal") == signals
 

@@ -6,7 +6,7 @@ import pytest
 
 from meshproof.model.fleet import Capability, OutageMode
 from meshproof.model.plan import Cni, RouteReflectors
-from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods, routing
+from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods
 from meshproof.provision.outages.journaled import JournaledOutages
 from meshproof.provision.provider import allow_disruption
 from tests.topologies import vary
@@ -50,7 +50,7 @@ def restart(fleet, connect):
     """Return a function that injects a routing outage and returns the affected nodes."""
 
     def restart(api, cni=Cni.CALICO_BGP, **region):
-        for module in (kubernetes, pods, routing):
+        for module in (kubernetes, pods):
             connect(module, api)
         regions = tuple(replace(each, **region) for each in fleet.plan.regions)
         plan = vary(fleet.plan, cni=cni, regions=regions)

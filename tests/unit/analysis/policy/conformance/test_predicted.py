@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 import pytest
 
 from meshproof.analysis.policy.read import world_of
-from meshproof.lab.cilium.isolation import isolation_policy
+from meshproof.lab.cilium.policy.seed import isolation_policy
 from meshproof.model.facts import Admission, Gap, PolicyObject
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Outcome
