@@ -42,7 +42,7 @@ _RAW_PRIORITY = -300
 
 
 @dataclass(frozen=True)
-class LabRemedy:
+class LabRollback:
     """A script that reverts part of an outage, and fails if it cannot.
 
     Attributes:
@@ -71,7 +71,7 @@ class LabRemedy:
 
     @property
     def timer_command(self) -> str:
-        """The remedy as a shell command for the dead-man timer, ignoring failure."""
+        """The rollback as a shell command for the dead-man timer, ignoring failure."""
         return f"{shlex.join(_in_namespace(self.netns, self.script))} || true"
 
 
@@ -100,10 +100,10 @@ class LabOutages:
         }
 
     def _with_timer(self, request: OutageRequest, *, plan: Callable[[Sequence[LabRegion]], OutageSteps]) -> OutageSteps:
-        """Add a dead-man timer, which starts before the injection and is cancelled after all other remedies."""
+        """Add a dead-man timer, which starts before the injection and is cancelled after all other rollbacks."""
         steps = plan([self._topology.region(name) for name in request.regions])
-        remedies = [remedy for remedy in steps.remedies if isinstance(remedy, LabRemedy)]
-        if not remedies:
+        rollbacks = [rollback for rollback in steps.rollbacks if isinstance(rollback, LabRollback)]
+        if not rollbacks:
             return steps
         cancel = (
             f"if read -r pid < {_TIMER_FILE}; then "
@@ -113,7 +113,7 @@ class LabOutages:
             (
                 f"sleep {request.ttl.total_seconds():g}",
                 f"rm -f {_TIMER_FILE}",
-                *(remedy.timer_command for remedy in remedies),
+                *(rollback.timer_command for rollback in rollbacks),
             )
         )
         log = self._lab.folder.logs / f"{TIMER}.log"
@@ -126,7 +126,7 @@ class LabOutages:
             self._run("", start)
             return steps.inject()
 
-        return OutageSteps((*remedies, self._remedy("", cancel, "dead-man timer: cancelled")), inject)
+        return OutageSteps((*rollbacks, self._rollback("", cancel, "dead-man timer: cancelled")), inject)
 
     def _power(self, regions: Sequence[LabRegion]) -> OutageSteps:
         """Take the links down before killing the processes, so that peers receive no FIN or RST."""
@@ -142,9 +142,9 @@ class LabOutages:
             self._run("", power_off(machines))
             return ()
 
-        boot = (self._remedy("", power_on(each.nodes), f"{each.name}: powered on", each.name) for each in regions)
+        boot = (self._rollback("", power_on(each.nodes), f"{each.name}: powered on", each.name) for each in regions)
         links = (
-            self._remedy(
+            self._rollback(
                 each.router, f"{_set_links(each, 'up')}{_DELETE_TABLE}", f"{each.name}: all links up", each.name
             )
             for each in regions
@@ -163,7 +163,7 @@ class LabOutages:
 
         return OutageSteps(
             tuple(
-                self._remedy(region.router, _DELETE_TABLE, f"{region.name}: partition rules removed", region.name)
+                self._rollback(region.router, _DELETE_TABLE, f"{region.name}: partition rules removed", region.name)
                 for region in regions
             ),
             inject,
@@ -181,7 +181,9 @@ class LabOutages:
             return ()
 
         names = ", ".join(region.name for region in regions)
-        return OutageSteps((self._remedy("", signal_command("CONT"), f"{names}: database processes resumed"),), inject)
+        return OutageSteps(
+            (self._rollback("", signal_command("CONT"), f"{names}: database processes resumed"),), inject
+        )
 
     def _control_plane(self, regions: Sequence[LabRegion]) -> OutageSteps:
         """Reject API connections from nodes, pods and the CNI's stand-in.
@@ -199,8 +201,10 @@ class LabOutages:
                 self._run(node.netns, f"! {connect} && {_counter_check('api')}")
             return ()
 
-        remedies = (self._remedy(node.netns, _DELETE_TABLE, f"{node.region}: API server unblocked") for node in nodes)
-        return OutageSteps(tuple(remedies), inject)
+        rollbacks = (
+            self._rollback(node.netns, _DELETE_TABLE, f"{node.region}: API server unblocked") for node in nodes
+        )
+        return OutageSteps(tuple(rollbacks), inject)
 
     def _partition_script(self, region: LabRegion, directions: Sequence[str]) -> str:
         """Return a script that drops cross-region traffic over both the peerings and the internet."""
@@ -228,8 +232,8 @@ class LabOutages:
         """Return the netns name prefix of the region's database and DCS pods."""
         return f"{region.name}.{self._plan.namespace(region.name)}."
 
-    def _remedy(self, namespace: str, script: str, description: str, region: str = "") -> LabRemedy:
-        return LabRemedy(str(self._lab.folder.path), namespace, script, description, region)
+    def _rollback(self, namespace: str, script: str, description: str, region: str = "") -> LabRollback:
+        return LabRollback(str(self._lab.folder.path), namespace, script, description, region)
 
     def _run(self, namespace: str, script: str) -> None:
         run_script(self._lab, namespace, script)

@@ -137,7 +137,7 @@ class LiveSource:
         for journal in self._journals:
             with suppress(OutageError):  # `close` has reported an unreadable journal
                 if (entry := journal.read()) and not entry.has_other_live_owner:
-                    regions = ", ".join(dict.fromkeys(remedy.region for remedy in entry.remedies))
+                    regions = ", ".join(dict.fromkeys(rollback.region for rollback in entry.rollbacks))
                     yield f"{entry.outage} (in {regions}); run `meshproof heal {entry.environment}`"
         if (fleet := self._up) and fleet.state_dir:
             command = f"lab down {Path(fleet.state_dir).name}" if fleet.provider == "lab" else "down FILE"
@@ -227,11 +227,11 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
         with suppress(OutageError):
             earlier.heal_abandoned()
     journal = run_journal(fleet, run)
-    remedies = tuple(
+    rollbacks = tuple(
         DeleteProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters
     )
     with suppress(OutageError):
-        journal.write(fleet.plan.name, f"probe pods of run {run}", remedies)
+        journal.write(fleet.plan.name, f"probe pods of run {run}", rollbacks)
     return journal
 
 

@@ -52,7 +52,7 @@ class Outages(Protocol):
         """Roll back everything in the journal; return a line per action. Idempotent.
 
         Raises:
-            OutageError: a remedy failed and stays in the journal, or another live process owns the outage.
+            OutageError: a rollback failed and stays in the journal, or another live process owns the outage.
         """
 
 

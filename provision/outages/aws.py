@@ -159,7 +159,7 @@ def _deny_entries(acl: Json, cidrs: list[str], other_subnets: set[str]) -> list[
 def _in_regions(name: str, account: str, regions: Iterable[str], action: Callable[[Ec2], T]) -> list[T]:
     def verified(region: str, step: StepContext) -> T:
         ec2 = Ec2(region, step)
-        ec2.require_account(account)  # in another account, a remedy would find nothing to undo and report success
+        ec2.require_account(account)  # in another account, a rollback would find nothing to undo and report success
         return action(ec2)
 
     return run_steps(name, {region: partial(verified, region) for region in regions})

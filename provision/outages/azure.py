@@ -14,7 +14,7 @@ from meshproof.provision.cloud.azure import Az
 from meshproof.provision.cloud.tags import OUTAGES_TAG
 from meshproof.provision.outages import OutageError, OutageRequest
 from meshproof.provision.outages.cloud import require_nodes, run_steps
-from meshproof.provision.outages.journal import Remedy
+from meshproof.provision.outages.journal import Rollback
 from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
 
 T = TypeVar("T")
@@ -94,24 +94,24 @@ class AzureOutages:
         machines = _run(
             "prepare outage", self.subscription, lambda az: az.for_each(ids, "vm", "show", "--show-details")
         )
-        remedies = []
+        rollbacks = []
         for region in request.regions:
             running = [vm for vm in machines if (vm["location"], vm["powerState"]) == (region, "VM running")]
             require_nodes(self.plan, region, (vm["privateIps"].split(",")[0] for vm in running))
-            remedies.append(StoppedMachines(self.subscription, region, [vm["id"] for vm in running]))
-        targets = [vm for remedy in remedies for vm in remedy.machines]
-        return self._plan_steps(request, remedies, lambda az: az.for_each(targets, "vm", "stop", "--skip-shutdown"))
+            rollbacks.append(StoppedMachines(self.subscription, region, [vm["id"] for vm in running]))
+        targets = [vm for rollback in rollbacks for vm in rollback.machines]
+        return self._plan_steps(request, rollbacks, lambda az: az.for_each(targets, "vm", "stop", "--skip-shutdown"))
 
     def _isolation(self, request: OutageRequest) -> OutageSteps:
-        vnets, remedies = self._opted_in("network", "vnet", "list"), []
+        vnets, rollbacks = self._opted_in("network", "vnet", "list"), []
         for index, region in enumerate(request.regions):
             # A peering between two lost regions returns with the later one.
             peers = [each.name for each in self.plan.regions if each.name not in request.regions[index:]]
             ends = [self._end(vnets, *pair) for peer in peers for pair in ((region, peer), (peer, region))]
-            remedies += [DeletedPeerings(self.subscription, region, ends)] if ends else []
+            rollbacks += [DeletedPeerings(self.subscription, region, ends)] if ends else []
         # One at a time: Azure rejects concurrent changes to a VNet.
-        deletions = [(*_PEERING, "delete", "--ids", end["id"]) for remedy in remedies for end in remedy.ends[::2]]
-        return self._plan_steps(request, remedies, lambda az: [az(*command) for command in deletions])
+        deletions = [(*_PEERING, "delete", "--ids", end["id"]) for rollback in rollbacks for end in rollback.ends[::2]]
+        return self._plan_steps(request, rollbacks, lambda az: [az(*command) for command in deletions])
 
     def _end(self, vnets: list[Json], region: str, peer: str) -> Json:
         remote = {vnet["id"].lower() for vnet in vnets if vnet["location"] == peer}
@@ -136,13 +136,13 @@ class AzureOutages:
         return [item for item in resources if (item.get("tags") or {}).get(OUTAGES_TAG) == self.plan.name]
 
     def _plan_steps(
-        self, request: OutageRequest, remedies: Sequence[Remedy], action: Callable[[Az], object]
+        self, request: OutageRequest, rollbacks: Sequence[Rollback], action: Callable[[Az], object]
     ) -> OutageSteps:
         def inject() -> tuple[()]:
             _run(f"{request.mode.value} outage", self.subscription, action)
             return ()
 
-        return OutageSteps(tuple(remedies), inject)
+        return OutageSteps(tuple(rollbacks), inject)
 
 
 def _create_peering(az: Az, end: Json) -> None:

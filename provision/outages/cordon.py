@@ -16,7 +16,7 @@ NODES = "/api/v1/nodes"
 
 @dataclass(frozen=True)
 class UncordonNode:
-    """The remedy for a cordoned node."""
+    """The rollback for a cordoned node."""
 
     kind: ClassVar[str] = "schedulable"
 

@@ -2,7 +2,7 @@
 
 Each environment has one JSON file (mode 0600): in its state directory, or under `outages/` if it is attached.
 
-A remedy is a rollback action: a frozen dataclass with JSON-compatible fields, which must not contain secrets.
+A rollback is a rollback action: a frozen dataclass with JSON-compatible fields, which must not contain secrets.
 """
 
 import hashlib
@@ -26,13 +26,13 @@ KINDS = {
     "aws-network-acl": "meshproof.provision.outages.aws:DenyEntries",
     "azure-peerings": "meshproof.provision.outages.azure:DeletedPeerings",
     "azure-vms": "meshproof.provision.outages.azure:StoppedMachines",
-    "lab": "meshproof.lab.outages:LabRemedy",
+    "lab": "meshproof.lab.outages:LabRollback",
     "partition": "meshproof.provision.outages.partition:NftPartition",
     "replicas": "meshproof.provision.outages.replicas:RestoreReplicas",
     "probe-pods": "meshproof.provision.outages.probe_pods:DeleteProbePods",
     "schedulable": "meshproof.provision.outages.cordon:UncordonNode",
 }
-"""Kind of remedy -> "module:class". Imported only when a journal holds one."""
+"""Kind of rollback -> "module:class". Imported only when a journal holds one."""
 
 JOURNAL_FILE = "outage.json"
 """The journal's file name in a state directory."""
@@ -41,7 +41,7 @@ RUNS_SUFFIX = ".runs"
 """Suffix of the directory beside an environment's journal that holds a journal for each run."""
 
 
-class Remedy(Protocol):
+class Rollback(Protocol):
     """Rolls back one part of an outage."""
 
     kind: ClassVar[str]
@@ -54,16 +54,16 @@ class Remedy(Protocol):
         """Roll back idempotently, verify the result, and describe it in one line. Raises `OutageError`."""
 
 
-def to_json(remedy: Remedy) -> dict[str, Any]:
-    """Serialize a remedy."""
-    return {"kind": remedy.kind, **asdict(cast(Any, remedy))}
+def to_json(rollback: Rollback) -> dict[str, Any]:
+    """Serialize a rollback."""
+    return {"kind": rollback.kind, **asdict(cast(Any, rollback))}
 
 
-def from_json(data: dict[str, Any]) -> Remedy:
-    """Deserialize a remedy. Raises `KeyError` for an unknown kind and `TypeError` for mismatched fields."""
+def from_json(data: dict[str, Any]) -> Rollback:
+    """Deserialize a rollback. Raises `KeyError` for an unknown kind and `TypeError` for mismatched fields."""
     fields = dict(data)
     module, _, name = KINDS[fields.pop("kind")].partition(":")
-    return cast(Remedy, getattr(import_module(module), name)(**fields))
+    return cast(Rollback, getattr(import_module(module), name)(**fields))
 
 
 @dataclass(frozen=True)
@@ -74,14 +74,14 @@ class JournalEntry:
         outage: a human-readable description.
         owner: the process that injected it.
         begun: the start time (RFC 3339).
-        remedies: the rollback actions, in order.
+        rollbacks: the actions that undo the outage, in order.
     """
 
     environment: str
     outage: str
     owner: Process
     begun: str
-    remedies: tuple[Remedy, ...]
+    rollbacks: tuple[Rollback, ...]
 
     @property
     def has_other_live_owner(self) -> bool:
@@ -100,10 +100,10 @@ class Journal:
 
     path: Path
 
-    def write(self, environment: str, outage: OutageRequest | str, remedies: tuple[Remedy, ...]) -> None:
+    def write(self, environment: str, outage: OutageRequest | str, rollbacks: tuple[Rollback, ...]) -> None:
         """Record an outage durably (fsync). Raises `OutageError`."""
         begun = datetime.now(UTC).isoformat(timespec="seconds")
-        self._store(JournalEntry(environment, str(outage), Process.of(os.getpid()), begun, remedies))
+        self._store(JournalEntry(environment, str(outage), Process.of(os.getpid()), begun, rollbacks))
 
     def read(self) -> JournalEntry | None:
         """Return the entry, if any. Raises `OutageError` if the file is unreadable or corrupt."""
@@ -113,7 +113,7 @@ class Journal:
                 **{
                     **data,
                     "owner": Process(**data["owner"]),
-                    "remedies": tuple(map(from_json, data["remedies"])),
+                    "rollbacks": tuple(map(from_json, data["rollbacks"])),
                 }
             )
         except FileNotFoundError:
@@ -138,10 +138,10 @@ class Journal:
         return str(entry) if entry else ""
 
     def heal(self, region: str = "") -> tuple[str, ...]:
-        """Apply all remedies, or those of one `region`, and return a line per action. Continues past failures.
+        """Apply all rollbacks, or those of one `region`, and return a line per action. Continues past failures.
 
         Raises:
-            OutageError: a remedy failed and stays in the journal, or another live process owns the outage.
+            OutageError: a rollback failed and stays in the journal, or another live process owns the outage.
         """
         entry = self.read()
         if entry is None:
@@ -154,8 +154,8 @@ class Journal:
                 remedy=f"wait for process {entry.owner.pid} or terminate it; it heals the outage on exit",
             )
         healed, failed, errors = [], [], []
-        deferred = [action for action in entry.remedies if region not in ("", action.region)]
-        for action in entry.remedies:
+        deferred = [action for action in entry.rollbacks if region not in ("", action.region)]
+        for action in entry.rollbacks:
             if action in deferred:
                 continue
             try:
@@ -164,7 +164,7 @@ class Journal:
                 failed.append(action)
                 errors.append(str(error))
         if failed or deferred:
-            self._store(replace(entry, remedies=(*failed, *deferred)))
+            self._store(replace(entry, rollbacks=(*failed, *deferred)))
         if failed:
             raise OutageError(
                 f"{entry.outage} could not be healed",
@@ -185,8 +185,8 @@ class Journal:
 
     def _store(self, entry: JournalEntry) -> None:
         data: dict[str, Any] = {
-            **asdict(replace(entry, remedies=())),
-            "remedies": list(map(to_json, entry.remedies)),
+            **asdict(replace(entry, rollbacks=())),
+            "rollbacks": list(map(to_json, entry.rollbacks)),
         }
         temporary = self.path.with_suffix(".new")
         try:

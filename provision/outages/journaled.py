@@ -10,7 +10,7 @@ from types import FrameType
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest
-from meshproof.provision.outages.journal import Remedy, journal_of
+from meshproof.provision.outages.journal import Rollback, journal_of
 
 TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 
@@ -20,11 +20,11 @@ class OutageSteps:
     """How to inject one outage and roll it back.
 
     Attributes:
-        remedies: the rollback actions, determined before injection.
+        rollbacks: the actions that undo the outage, determined before injection.
         inject: returns when the outage has taken effect. Raises OutageError.
     """
 
-    remedies: tuple[Remedy, ...]
+    rollbacks: tuple[Rollback, ...]
     inject: Callable[[], tuple[PodTermination, ...]]
 
 
@@ -67,7 +67,7 @@ class JournaledOutages:
         steps = self._planners[request.mode](request)
         self._signal_handlers.enter_context(interrupt_on_termination())
         try:
-            self._journal.write(self._environment, request, steps.remedies)
+            self._journal.write(self._environment, request, steps.rollbacks)
             return steps.inject()
         except BaseException:
             self.heal()
@@ -85,8 +85,8 @@ class JournaledOutages:
         return self._journal.heal(region)
 
 
-RecordFault = Callable[[str, Sequence[Remedy]], None]
-"""Journals the description and the remedies of a fault before its injection. Raises OutageError."""
+RecordFault = Callable[[str, Sequence[Rollback]], None]
+"""Journals the description and the rollbacks of a fault before its injection. Raises OutageError."""
 
 
 @contextmanager
@@ -94,13 +94,13 @@ def journaled(fleet: Fleet) -> Iterator[RecordFault]:
     """Heal any abandoned outage, yield a function that journals a fault, and heal that fault on exit.
 
     Raises:
-        OutageError: another outage is active, or a remedy failed and stays in the journal.
+        OutageError: another outage is active, or a rollback failed and stays in the journal.
     """
     journal = journal_of(fleet)
     journal.heal()
     with interrupt_on_termination():
         try:
-            yield lambda outage, remedies: journal.write(fleet.plan.name, outage, tuple(remedies))
+            yield lambda outage, rollbacks: journal.write(fleet.plan.name, outage, tuple(rollbacks))
         finally:
             journal.heal()
 

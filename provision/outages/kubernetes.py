@@ -63,14 +63,14 @@ class KubernetesOutages:
 
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
         """Pause any operator, kill all database pods, and scale their StatefulSets to zero or delete them."""
-        remedies = tuple(
+        rollbacks = tuple(
             with_timer(self._fleet, each) for region in request.regions for each in self._controllers(region)
         )
-        operators = [each for each in remedies if each.resource == DEPLOYMENTS]
-        stateful_sets = [each for each in remedies if each.resource == STATEFUL_SETS]
+        operators = [each for each in rollbacks if each.resource == DEPLOYMENTS]
+        stateful_sets = [each for each in rollbacks if each.resource == STATEFUL_SETS]
 
         def inject() -> tuple[PodTermination, ...]:
-            for workload in remedies:
+            for workload in rollbacks:
                 start_timer(
                     self._fleet, workload, request.ttl + OPERATOR_DELAY if workload in operators else request.ttl
                 )
@@ -88,7 +88,7 @@ class KubernetesOutages:
             wait_for_termination(targets)
             return ()
 
-        return OutageSteps(remedies, inject)
+        return OutageSteps(rollbacks, inject)
 
     def _controllers(self, region: str) -> list[RestoreReplicas]:
         """Return the workloads that would recreate a region's pods, in the order in which to restore them."""

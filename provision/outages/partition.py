@@ -30,7 +30,7 @@ _RUN_NFT = 'printf "%s\\n" "$0" | nft -f -'
 
 @dataclass(frozen=True)
 class NftPartition:
-    """The remedy. `name` is that of the DaemonSet, of the Job that owns it, and of the nftables table."""
+    """The rollback. `name` is that of the DaemonSet, of the Job that owns it, and of the nftables table."""
 
     kind: ClassVar[str] = "partition"
 

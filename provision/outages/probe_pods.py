@@ -12,7 +12,7 @@ from meshproof.provision.outages.replicas import pods_path
 
 @dataclass(frozen=True)
 class DeleteProbePods:
-    """The remedy for the probe pods with this `run` label, in all namespaces of one cluster."""
+    """The rollback for the probe pods with this `run` label, in all namespaces of one cluster."""
 
     kind: ClassVar[str] = "probe-pods"
 

@@ -24,7 +24,7 @@ TIMER_ACCOUNT = "outage-timer"
 
 @dataclass(frozen=True)
 class RestoreReplicas:
-    """The remedy for a workload that is scaled to zero.
+    """The rollback for a workload that is scaled to zero.
 
     Attributes:
         resource: `DEPLOYMENTS` or `STATEFUL_SETS`.
@@ -108,7 +108,7 @@ def start_timer(fleet: Fleet, workload: RestoreReplicas, delay: timedelta) -> No
 
 
 def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name: str) -> RestoreReplicas:
-    """Return the remedy that restores a workload's current replica count.
+    """Return the rollback that restores a workload's current replica count.
 
     Raises:
         OutageError: the count is zero, or an API request failed.

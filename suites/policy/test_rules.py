@@ -18,8 +18,8 @@ from meshproof.analysis.policy.cilium import parse_cilium_selector
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.decide import dead_rules
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
-from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, World
-from meshproof.analysis.policy.read import world_of
+from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, PolicySnapshot
+from meshproof.analysis.policy.read import snapshot_of
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
 from meshproof.model.facts import Policies, PolicyObject
 from meshproof.model.formatting import format_list
@@ -51,13 +51,13 @@ _SECTIONS = {
 @requirement("NET-POL-003", needs=["policy"])
 def test_selectors_are_satisfiable(plan: Plan, policies: Policies) -> Verdict:
     """Verify that no selector contradicts itself (NET-POL-003)."""
-    world = world_of(policies, plan)
-    dead = dead_rules(world)
+    snapshot = snapshot_of(policies, plan)
+    dead = dead_rules(snapshot)
     return conclude(
         expected="every selector is satisfiable",
-        examined=len(world.policies),
+        examined=len(snapshot.policies),
         what="policies",
-        measured=format_groups((policy.cluster, policy.name) for policy in world.policies),
+        measured=format_groups((policy.cluster, policy.name) for policy in snapshot.policies),
         violations=_findings((each for each in dead if each.reason in _UNSATISFIABLE), "a selector that can match"),
         gaps=[*gap_findings(policies.gaps, "objects"), *_evaluation_gaps(dead)],
         warnings=[
@@ -71,16 +71,16 @@ def test_selectors_are_satisfiable(plan: Plan, policies: Policies) -> Verdict:
 @requirement("NET-POL-004", needs=["policy"])
 def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Verdict:
     """Verify that every selector matches an endpoint, a network set or a declared role (NET-POL-004)."""
-    world = world_of(policies, plan)
+    snapshot = snapshot_of(policies, plan)
     pods = tuple(_placeholder_pods(plan, policies))
     planned = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in pods}
-    world = replace(world, endpoints=(*world.endpoints, *pods), namespaces={**planned, **world.namespaces})
-    dead = dead_rules(world) if policies.endpoints else ()
-    unmatched = _without_test_copies(plan, world, [each for each in dead if each.reason in _UNMATCHED])
+    snapshot = replace(snapshot, endpoints=(*snapshot.endpoints, *pods), namespaces={**planned, **snapshot.namespaces})
+    dead = dead_rules(snapshot) if policies.endpoints else ()
+    unmatched = _without_test_copies(plan, snapshot, [each for each in dead if each.reason in _UNMATCHED])
     inputs = ("objects", "endpoints", "namespaces", "accounts", "services", "settings", "remotes")
     return conclude(
         expected="every selector of a policy and of its rules matches an endpoint or a network set",
-        examined=len(world.policies) if policies.endpoints else 0,
+        examined=len(snapshot.policies) if policies.endpoints else 0,
         what="policies",
         measured=f"evaluated against {len(policies.endpoints)} pods in {len(policies.namespaces)} namespaces",
         violations=_findings(unmatched, "selectors that match something"),
@@ -89,14 +89,16 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
     )
 
 
-def _without_test_copies(plan: Plan, world: World, unmatched: list[DeadRule]) -> list[DeadRule]:
+def _without_test_copies(plan: Plan, snapshot: PolicySnapshot, unmatched: list[DeadRule]) -> list[DeadRule]:
     """Drop the rules in the test namespace that match while test pods exist.
 
     A namespaced policy has to be copied there to be tested, and selects nothing between runs.
     """
     intent = intent_of(plan)
-    namespace = intent.namespace or next((pod.namespace for pod in world.endpoints if _PROBE_LABEL in pod.labels), None)
-    copies = {policy.path for policy in world.policies if policy.namespace == namespace}
+    namespace = intent.namespace or next(
+        (pod.namespace for pod in snapshot.endpoints if _PROBE_LABEL in pod.labels), None
+    )
+    copies = {policy.path for policy in snapshot.policies if policy.namespace == namespace}
     if not (namespace and copies and unmatched):
         return unmatched
     pods = (
@@ -104,7 +106,7 @@ def _without_test_copies(plan: Plan, world: World, unmatched: list[DeadRule]) ->
         for each in plan.regions
         for labels in (intent.labels(DATABASE, each.name),)
     )
-    during_test = dead_rules(replace(world, endpoints=(*world.endpoints, *pods)))
+    during_test = dead_rules(replace(snapshot, endpoints=(*snapshot.endpoints, *pods)))
     return [
         *(each for each in unmatched if _split_path(each.rule)[0] not in copies),
         *(each for each in during_test if _split_path(each.rule)[0] in copies and each.reason in _UNMATCHED),
@@ -187,7 +189,7 @@ class _PeerSelector:
 def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Policies) -> Verdict:
     """Verify that peer selectors name existing clusters and namespaces, wherever they need to (NET-POL-019)."""
     expected = f"peer selectors name their namespaces ({NAMESPACE}) and, for remote database pods, clusters ({CLUSTER})"
-    known, world = sorted(regions_by_mesh_name(plan)), world_of(policies, plan)
+    known, snapshot = sorted(regions_by_mesh_name(plan)), snapshot_of(policies, plan)
     violations, warnings = [], []
     gaps = gap_findings(policies.gaps, "objects")
     peers = list(_peers(plan, policies))
@@ -204,8 +206,8 @@ def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Polici
         elif named and policies.namespaces and not unread and (unknown := sorted(named - namespaces)):
             guesses = format_list(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
             violations.append(Finding(peer.subject, "namespaces that exist in some cluster", guesses))
-        values, options = peer.values(CLUSTER), world.options_of(peer.policy.region)
-        if values is None and _relies_on_default(plan, world, peer, peers):
+        values, options = peer.values(CLUSTER), snapshot.options_of(peer.policy.region)
+        if values is None and _relies_on_default(plan, snapshot, peer, peers):
             default = f"{options.settings.get('version', 'unknown version')}, {LOCAL_BY_DEFAULT}"
             if not options.settings:
                 gaps.append(Finding(peer.subject, f"a match on {CLUSTER}", "no cluster label, and unknown settings"))
@@ -228,11 +230,11 @@ def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Polici
     )
 
 
-def _relies_on_default(plan: Plan, world: World, peer: _PeerSelector, peers: list[_PeerSelector]) -> bool:
+def _relies_on_default(plan: Plan, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]) -> bool:
     """Return whether a selector allows the labels of remote database pods that no selector with a cluster allows."""
     same_section = (each for each in peers if (each.policy.region, each.section) == (peer.policy.region, peer.section))
     explicit = [each.selector for each in same_section if each.values(CLUSTER) is not None]
-    remote = (Identities(world).pod_labels(planned_pod(plan, each.name)) for each in plan.others(peer.policy.region))
+    remote = (Identities(snapshot).pod_labels(planned_pod(plan, each.name)) for each in plan.others(peer.policy.region))
     return not peer.section.endswith("Deny") and any(
         matches(peer.selector, labels) and not any(matches(each, labels) for each in explicit) for labels in remote
     )
@@ -240,10 +242,10 @@ def _relies_on_default(plan: Plan, world: World, peer: _PeerSelector, peers: lis
 
 def _peers(plan: Plan, policies: Policies) -> Iterator[_PeerSelector]:
     """Yield the peer selectors of policies that select database pods, except those for reserved identities."""
-    world = world_of(policies, plan)
-    identities, members = Identities(world), {pod.address for pod in database_pods(plan, policies)}
+    snapshot = snapshot_of(policies, plan)
+    identities, members = Identities(snapshot), {pod.address for pod in database_pods(plan, policies)}
     pods = [planned_pod(plan, region.name) for region in plan.regions]
-    pods += (pod for pod in world.endpoints if pod.address in members)
+    pods += (pod for pod in snapshot.endpoints if pod.address in members)
     for item in policies.objects:
         if item.kind not in _KINDS:
             continue

@@ -49,9 +49,9 @@ from meshproof.analysis.policy.model import (
     Flow,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
     Service,
-    World,
 )
 from meshproof.analysis.policy.selectors.label_selector import (
     LabelRequirement,
@@ -108,20 +108,21 @@ _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 class CiliumEngine:
     """Evaluates flows under Cilium.
 
-    Host policies (`nodeSelector`) and ClusterNetworkPolicy are not evaluated; `World.unmodelled` lists the latter.
+    Host policies (`nodeSelector`) and ClusterNetworkPolicy are not evaluated;
+    `PolicySnapshot.unmodelled` lists the latter.
     """
 
-    def __init__(self, world: World) -> None:
-        identities = Identities(world)
-        self._world = world
-        specs, self.invalid_policies = parse_cilium_policies(world, identities)
+    def __init__(self, snapshot: PolicySnapshot) -> None:
+        identities = Identities(snapshot)
+        self._snapshot = snapshot
+        specs, self.invalid_policies = parse_cilium_policies(snapshot, identities)
         self.index = SpecIndex(specs, identities)
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate egress at the source or ingress at the target."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
-        options = self._world.options_of(pod.cluster)
-        if pod.kind is not EndpointKind.POD or why_unenforced(self._world, pod):
+        options = self._snapshot.options_of(pod.cluster)
+        if pod.kind is not EndpointKind.POD or why_unenforced(self._snapshot, pod):
             return DirectionDecision(True, "not-policed")
         if peer is pod:
             return DirectionDecision(True, "itself")
@@ -154,33 +155,35 @@ class CiliumEngine:
         return DirectionDecision(False, "default-deny", isolated_by=rules.isolated_by)
 
 
-def parse_cilium_policies(world: World, identities: Identities) -> tuple[tuple[ParsedSpec, ...], InvalidPolicies]:
+def parse_cilium_policies(
+    snapshot: PolicySnapshot, identities: Identities
+) -> tuple[tuple[ParsedSpec, ...], InvalidPolicies]:
     """Parse the policies that Cilium enforces on pods and return (specs, invalid policies)."""
 
     def parse(policy: Policy) -> Iterable[ParsedSpec]:
         cluster = identities.cluster_name(policy.cluster)
         if policy.kind in _CILIUM_KINDS:
-            return parse_cilium_specs(policy, cluster, world)
-        local_peers = world.options_of(policy.cluster).default_local_cluster
+            return parse_cilium_specs(policy, cluster, snapshot)
+        local_peers = snapshot.options_of(policy.cluster).default_local_cluster
         return (kubernetes.parse_network_policy(policy, cluster, local_peers=local_peers, meshed=True),)
 
     kinds = (*_CILIUM_KINDS, PolicyKind.KUBERNETES_NETWORK_POLICY)
-    return parse_specs((policy for policy in world.policies if policy.kind in kinds), parse)
+    return parse_specs((policy for policy in snapshot.policies if policy.kind in kinds), parse)
 
 
-def parse_cilium_specs(policy: Policy, cluster: str, world: World) -> Iterator[ParsedSpec]:
+def parse_cilium_specs(policy: Policy, cluster: str, snapshot: PolicySnapshot) -> Iterator[ParsedSpec]:
     """Parse each spec of a policy, except host policies. `cluster` is the Cluster Mesh name of its cluster."""
     for number, spec in enumerate(policy.specs):
         if spec.get("nodeSelector") is None:
             prefix = f"{policy.path}/specs/{number}" if number else policy.path
-            yield _SpecParser(policy, cluster, world).parse(spec, prefix)
+            yield _SpecParser(policy, cluster, snapshot).parse(spec, prefix)
 
 
 class _SpecParser:
-    def __init__(self, policy: Policy, cluster: str, world: World) -> None:
+    def __init__(self, policy: Policy, cluster: str, snapshot: PolicySnapshot) -> None:
         self._namespace = policy.namespace if policy.kind is PolicyKind.CILIUM_NETWORK_POLICY else ""
-        self._policy, self._local, self._world = policy, equals(CLUSTER, cluster), world
-        settings = world.options_of(policy.cluster).settings
+        self._policy, self._local, self._snapshot = policy, equals(CLUSTER, cluster), snapshot
+        settings = snapshot.options_of(policy.cluster).settings
         without_sctp = settings and settings.get("enable-sctp") != "true"  # the datapath then drops all SCTP
         self._any_protocol = (Protocol.TCP, Protocol.UDP) if without_sctp else PORT_PROTOCOLS
 
@@ -252,7 +255,7 @@ class _SpecParser:
         ]
         unresolved = [f"{prefix}{name}" for name in _UNRESOLVED if fields.get(name)]
         unresolved += [f"{prefix}CIDRSet"] if any(cidrs is None for _, cidrs in sets) else []
-        unresolved += [f"{prefix}Services"] if fields.get("Services") and not self._world.services else []
+        unresolved += [f"{prefix}Services"] if fields.get("Services") and not self._snapshot.services else []
         peers = RulePeers(
             selectors=(
                 *endpoints,
@@ -277,7 +280,7 @@ class _SpecParser:
         implicit: list[LabelRequirement] = []
         if not has_namespace and not (self._namespace and has_namespace_labels):
             implicit.append(equals(NAMESPACE, self._namespace) if self._namespace else exists(NAMESPACE))
-        if CLUSTER not in keys and self._world.options_of(self._policy.cluster).default_local_cluster:
+        if CLUSTER not in keys and self._snapshot.options_of(self._policy.cluster).default_local_cluster:
             implicit.append(self._local)
         return (*implicit, *selector)
 
@@ -300,7 +303,7 @@ class _SpecParser:
         selector = parse_label_selector(item.get("cidrGroupSelector"))
         groups = [
             group.cidrs
-            for group in self._world.cidr_groups
+            for group in self._snapshot.cidr_groups
             if group.cluster == self._policy.cluster
             and (group.name == item["cidrGroupRef"] if item.get("cidrGroupRef") else matches(selector, group.labels))
         ]
@@ -310,7 +313,7 @@ class _SpecParser:
         by_name, by_selector = item.get("k8sService") or {}, item.get("k8sServiceSelector")
         namespace = (by_name or by_selector or {}).get("namespace") or self._policy.namespace
         selector = parse_label_selector((by_selector or {}).get("selector"))
-        for service in self._world.services:
+        for service in self._snapshot.services:
             if service.cluster != self._policy.cluster or (namespace and service.namespace != namespace):
                 continue
             selected = service.name == by_name.get("serviceName") if by_name else matches(selector, service.labels)

@@ -8,7 +8,7 @@ from meshproof.analysis.policy.additive import AdditiveRule, ParsedSpec, PortMat
 from meshproof.analysis.policy.cilium import parse_cilium_policies
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities, PodIndex
 from meshproof.analysis.policy.kubernetes import ADMIN, KubernetesEngine
-from meshproof.analysis.policy.model import DeadRule, Engine, Protocol, World
+from meshproof.analysis.policy.model import DeadRule, Engine, PolicySnapshot, Protocol
 from meshproof.analysis.policy.selectors.label_selector import (
     LabelOperator,
     LabelRequirement,
@@ -25,29 +25,29 @@ _EMPTY_EXPLANATIONS = {
 }
 
 
-def find_dead_additive_rules(world: World) -> tuple[DeadRule, ...]:
+def find_dead_additive_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
     """Return the dead rules in policy order.
 
     A policy that selects nothing is reported once, under its own path. Reasons that depend on existing pods are
     reported only for clusters with known endpoints.
     """
-    return tuple(_DeadRuleFinder(world).find())
+    return tuple(_DeadRuleFinder(snapshot).find())
 
 
 class _DeadRuleFinder:
-    def __init__(self, world: World) -> None:
-        identities = Identities(world)
-        self._pods = PodIndex(world.endpoints, identities)
-        self._clusters_with_pods = {endpoint.cluster for endpoint in world.endpoints}
-        by_identity = world.engine is Engine.CILIUM and world.options.meshed
-        self._world, self._managed = world, ipv4_set(world.options.pod_cidrs if by_identity else ())
+    def __init__(self, snapshot: PolicySnapshot) -> None:
+        identities = Identities(snapshot)
+        self._pods = PodIndex(snapshot.endpoints, identities)
+        self._clusters_with_pods = {endpoint.cluster for endpoint in snapshot.endpoints}
+        by_identity = snapshot.engine is Engine.CILIUM and snapshot.options.meshed
+        self._snapshot, self._managed = snapshot, ipv4_set(snapshot.options.pod_cidrs if by_identity else ())
         self._tiered: list[ParsedSpec] = []
-        if world.engine is Engine.KUBERNETES:
-            engine = KubernetesEngine(world)
+        if snapshot.engine is Engine.KUBERNETES:
+            engine = KubernetesEngine(snapshot)
             self._tiered = engine.cluster_policies.specs
             self._specs, self._invalid = engine.index.specs, engine.invalid_policies
         else:
-            self._specs, self._invalid = parse_cilium_policies(world, identities)
+            self._specs, self._invalid = parse_cilium_policies(snapshot, identities)
         self._deny_rules: dict[tuple[str, Selector], list[AdditiveRule]] = {}
         for spec in self._specs:
             for rule in (rule for rule in spec.rules if rule.deny):
@@ -84,7 +84,7 @@ class _DeadRuleFinder:
             if dead := self._contradiction(rule, peers):
                 return dead
             only_pods = peers.blocks and not peers.selectors and self._managed and peers.addresses <= self._managed
-            if only_pods and not self._world.options_of(spec.policy.cluster).cidrs_match("pods"):
+            if only_pods and not self._snapshot.options_of(spec.policy.cluster).cidrs_match("pods"):
                 return DeadRule(
                     rule.path,
                     "cidr-covers-only-managed-endpoints",

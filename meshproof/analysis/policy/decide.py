@@ -21,8 +21,8 @@ from meshproof.analysis.policy.model import (
     FieldPath,
     Flow,
     Policy,
+    PolicySnapshot,
     UnmodelledPolicy,
-    World,
 )
 from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, POLICY_KINDS
 from meshproof.analysis.policy.schema import KINDS, validate_fields
@@ -32,11 +32,11 @@ _API_TYPES = {POLICY_KINDS.get((version.rpartition("/")[0], kind)): (version, ki
 
 
 class Evaluator:
-    """Evaluates flows. Policies are indexed once, so reuse an instance for all flows of a `World`."""
+    """Evaluates flows. Policies are indexed once, so reuse an instance for all flows of a `PolicySnapshot`."""
 
-    def __init__(self, world: World) -> None:
-        self.world = world
-        self.engine = _create_engine(world)
+    def __init__(self, snapshot: PolicySnapshot) -> None:
+        self.snapshot = snapshot
+        self.engine = _create_engine(snapshot)
 
     def decide(self, flow: Flow) -> Decision:
         """Evaluate egress at the source and ingress at the target."""
@@ -47,32 +47,32 @@ class Evaluator:
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate one direction. The result is unresolved if a policy of an unmodelled kind may apply."""
         decision = self.engine.decide_direction(flow, direction)
-        unmodelled = next(unmodelled_policies(self.world, flow.subject(direction), direction), None)
+        unmodelled = next(unmodelled_policies(self.snapshot, flow.subject(direction), direction), None)
         return replace(decision, unresolved=str(unmodelled)) if unmodelled else decision
 
 
-def dead_rules(world: World) -> tuple[DeadRule, ...]:
+def dead_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
     """Return the rules that never match, each with the reason."""
-    find = find_dead_calico_rules if world.engine is Engine.CALICO else find_dead_additive_rules
-    return (*find(world), *world.ignored)
+    find = find_dead_calico_rules if snapshot.engine is Engine.CALICO else find_dead_additive_rules
+    return (*find(snapshot), *snapshot.ignored)
 
 
-def _create_engine(world: World) -> CalicoEngine | CiliumEngine | KubernetesEngine:
-    if world.engine is Engine.CILIUM:
-        return CiliumEngine(world)
-    if world.engine is Engine.KUBERNETES:
-        return KubernetesEngine(world)
-    return CalicoEngine(world)
+def _create_engine(snapshot: PolicySnapshot) -> CalicoEngine | CiliumEngine | KubernetesEngine:
+    if snapshot.engine is Engine.CILIUM:
+        return CiliumEngine(snapshot)
+    if snapshot.engine is Engine.KUBERNETES:
+        return KubernetesEngine(snapshot)
+    return CalicoEngine(snapshot)
 
 
-def unmodelled_policies(world: World, pod: Endpoint, direction: Direction) -> Iterator[UnmodelledPolicy]:
+def unmodelled_policies(snapshot: PolicySnapshot, pod: Endpoint, direction: Direction) -> Iterator[UnmodelledPolicy]:
     """Yield each unmodelled policy that may apply to a pod in one direction."""
-    for policy in world.unmodelled:
+    for policy in snapshot.unmodelled:
         in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
         if not in_scope or pod.kind is not EndpointKind.POD:
             continue
         has_subject = (CLUSTER_POLICY_GROUP, policy.kind) in POLICY_KINDS
-        if not has_subject or (policy.spec.get(direction.value) and subject_may_select(policy.spec, world, pod)):
+        if not has_subject or (policy.spec.get(direction.value) and subject_may_select(policy.spec, snapshot, pod)):
             yield policy
 
 
@@ -85,10 +85,10 @@ def unmodelled_fields(policy: Policy) -> Iterator[FieldPath]:
         yield from _ignored(spec, ())
 
 
-def subject_may_select(spec: Mapping[str, Any], world: World, pod: Endpoint) -> bool:
+def subject_may_select(spec: Mapping[str, Any], snapshot: PolicySnapshot, pod: Endpoint) -> bool:
     """Return whether the `subject` of a policy.networking.k8s.io policy may select a pod."""
     try:
-        return matches(parse_pod_selection(spec["subject"]), Identities(world).pod_labels(pod))
+        return matches(parse_pod_selection(spec["subject"]), Identities(snapshot).pod_labels(pod))
     except (ValueError, KeyError, TypeError, AttributeError):  # an unreadable subject may select any pod
         return True
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any
 
-from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, World
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, PolicySnapshot
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, exists, parse_label_selector
 from meshproof.model.formatting import grouped
 
@@ -59,8 +59,8 @@ _BETA_LABELS = r".*beta\.kubernetes\.io"
 class Identities:
     """Computes and caches the identity labels of endpoints."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, snapshot: PolicySnapshot) -> None:
+        self._snapshot = snapshot
         self._pods: dict[int, tuple[Endpoint, Mapping[str, str]]] = {}
 
     def peer_labels(self, endpoint: Endpoint, subject: Endpoint, family: int = 4) -> Mapping[str, str]:
@@ -74,13 +74,13 @@ class Identities:
 
     def is_external(self, endpoint: Endpoint, subject: Endpoint) -> bool:
         """Return whether the node of `subject` knows an endpoint only by its address."""
-        unmeshed = self._world.engine is Engine.CILIUM and not self._world.options.meshed
+        unmeshed = self._snapshot.engine is Engine.CILIUM and not self._snapshot.options.meshed
         return endpoint.kind is EndpointKind.EXTERNAL or (unmeshed and endpoint.cluster != subject.cluster)
 
     def is_visible(self, key: str, cluster: str) -> bool:
         """Return whether selectors can see a label of a cluster's pods."""
-        world = self._world
-        return world.engine is not Engine.CILIUM or is_identity_label(key, world.options_of(cluster).label_filter)
+        snapshot = self._snapshot
+        return snapshot.engine is not Engine.CILIUM or is_identity_label(key, snapshot.options_of(cluster).label_filter)
 
     def pod_labels(self, pod: Endpoint) -> Mapping[str, str]:
         """Return the labels of a pod, which are the same on every node."""
@@ -91,10 +91,10 @@ class Identities:
 
     def cluster_name(self, cluster: str) -> str:
         """Return the Cluster Mesh name of a cluster."""
-        return self._world.options.cluster_names.get(cluster, cluster)
+        return self._snapshot.options.cluster_names.get(cluster, cluster)
 
     def _labels(self, pod: Endpoint) -> Mapping[str, str]:
-        namespace = self._world.namespaces.get((pod.cluster, pod.namespace), {})
+        namespace = self._snapshot.namespaces.get((pod.cluster, pod.namespace), {})
         labels = {
             **pod.labels,
             **{NAMESPACE_LABELS + key: value for key, value in namespace.items()},

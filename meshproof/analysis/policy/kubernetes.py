@@ -34,8 +34,8 @@ from meshproof.analysis.policy.model import (
     Flow,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
-    World,
 )
 from meshproof.analysis.policy.selectors.label_selector import (
     Selector,
@@ -91,10 +91,10 @@ def _convert_port(port: Mapping[str, Any]) -> Mapping[str, Any]:
 class ClusterPolicies:
     """The policies of the Admin and Baseline tiers. `specs` has them in evaluation order."""
 
-    def __init__(self, world: World, identities: Identities, matcher: RuleMatcher) -> None:
+    def __init__(self, snapshot: PolicySnapshot, identities: Identities, matcher: RuleMatcher) -> None:
         self._identities, self._matcher = identities, matcher
         specs, self.invalid_policies = parse_specs(
-            (each for each in world.policies if each.kind in TIERED_KINDS),
+            (each for each in snapshot.policies if each.kind in TIERED_KINDS),
             lambda policy: (parse_cluster_policy(policy, identities.cluster_name(policy.cluster)),),
         )
         self.specs = sorted(specs, key=lambda spec: (spec.tier != ADMIN, spec.priority))
@@ -196,15 +196,15 @@ def _parse_protocol(item: Mapping[str, Any]) -> Iterator[PortMatch]:
 class KubernetesEngine:
     """Evaluates flows as the Kubernetes API specifies, without CNI-specific behaviour."""
 
-    def __init__(self, world: World) -> None:
-        identities = Identities(world)
+    def __init__(self, snapshot: PolicySnapshot) -> None:
+        identities = Identities(snapshot)
         specs, self.invalid_policies = parse_specs(
-            (each for each in world.policies if each.kind is PolicyKind.KUBERNETES_NETWORK_POLICY),
+            (each for each in snapshot.policies if each.kind is PolicyKind.KUBERNETES_NETWORK_POLICY),
             lambda policy: (parse_network_policy(policy, identities.cluster_name(policy.cluster)),),
         )
         self.index = SpecIndex(specs, identities)
         self._matcher = RuleMatcher(identities, cidrs_match_pods=True, cidrs_match_nodes=True)
-        self.cluster_policies = ClusterPolicies(world, identities, self._matcher)
+        self.cluster_policies = ClusterPolicies(snapshot, identities, self._matcher)
         self.invalid_policies += self.cluster_policies.invalid_policies
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:

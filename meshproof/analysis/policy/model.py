@@ -274,7 +274,7 @@ class EngineOptions:
 
 
 @dataclass(frozen=True)
-class World:
+class PolicySnapshot:
     """A snapshot of all inputs to policy evaluation, across clusters.
 
     Attributes:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Any, TypeAlias
 
-from meshproof.analysis.policy.model import World
+from meshproof.analysis.policy.model import PolicySnapshot
 
 PortInterval: TypeAlias = tuple[int, int]
 """Inclusive (first, last)."""
@@ -17,12 +17,12 @@ ALL_PORTS: PortInterval = (1, 65535)
 _PORT_KEYS = {"port", "endPort", "ports", "notPorts", "number", "start", "end", "portNumber", "destinationPort"}
 
 
-def partition_ports(world: World, extra_ports: Iterable[int] = ()) -> tuple[PortInterval, ...]:
+def partition_ports(snapshot: PolicySnapshot, extra_ports: Iterable[int] = ()) -> tuple[PortInterval, ...]:
     """Return the sorted ranges that partition 1-65535. Each port in `extra_ports` gets a range of its own."""
     ranges = {(port, port) for port in extra_ports}
-    ranges |= {(number, number) for endpoint in world.endpoints for _, _, number in endpoint.ports}
-    ranges |= {(number, number) for service in world.services for *_, number in service.backends}
-    for policy in world.policies:
+    ranges |= {(number, number) for endpoint in snapshot.endpoints for _, _, number in endpoint.ports}
+    ranges |= {(number, number) for service in snapshot.services for *_, number in service.backends}
+    for policy in snapshot.policies:
         for spec in policy.specs:
             ranges.update(_referenced_ports(spec, ""))
     lowest, highest = ALL_PORTS

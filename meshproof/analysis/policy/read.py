@@ -23,11 +23,11 @@ from meshproof.analysis.policy.model import (
     NetworkSet,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
     Service,
     Tier,
     UnmodelledPolicy,
-    World,
 )
 from meshproof.analysis.policy.settings import read_options, unsupported_by_calico, why_ignored
 from meshproof.model.facts import Policies, PolicyEndpoint, PolicyService
@@ -135,12 +135,12 @@ def _as_mapping(value: Any) -> Mapping[str, Any]:
     return value if isinstance(value, Mapping) else {}
 
 
-def world_of(policies: Policies, plan: Plan) -> World:
-    """Build a `World` from observed facts. Clusters are named after regions."""
+def snapshot_of(policies: Policies, plan: Plan) -> PolicySnapshot:
+    """Build a `PolicySnapshot` from observed facts. Clusters are named after regions."""
     engine = _ENGINES.get(plan.cni) or _running_engine(policies, plan)
     objects = [ApiObject(each.region, json.loads(each.document), rejection=each.rejection) for each in policies.objects]
     options = _options(policies, plan)
-    world = world_from(
+    snapshot = snapshot_from(
         engine,
         objects,
         endpoints=tuple(
@@ -153,7 +153,7 @@ def world_of(policies: Policies, plan: Plan) -> World:
         options_by_cluster=_options_by_cluster(policies, options),
     )
     others = (each for each in objects if each.policy_kind and each.policy_kind not in ENFORCED[engine])
-    return _without_ignored(replace(world, unmodelled=(*world.unmodelled, *_of_other_engines(others))))
+    return _without_ignored(replace(snapshot, unmodelled=(*snapshot.unmodelled, *_of_other_engines(others))))
 
 
 def _running_engine(policies: Policies, plan: Plan) -> Engine:
@@ -176,16 +176,16 @@ def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy
             yield UnmodelledPolicy(each.cluster, each.kind, each.name, each.spec, _policy(each).namespace, reason)
 
 
-def _without_ignored(world: World) -> World:
-    """Move the policies that their cluster's CNI does not enforce to `World.ignored`."""
-    reasons = [(policy, why_ignored(world, policy)) for policy in world.policies]
+def _without_ignored(snapshot: PolicySnapshot) -> PolicySnapshot:
+    """Move the policies that their cluster's CNI does not enforce to `PolicySnapshot.ignored`."""
+    reasons = [(policy, why_ignored(snapshot, policy)) for policy in snapshot.policies]
     kinds = {(policy.cluster, policy.kind) for policy, reason in reasons if reason and not policy.rejection}
     return replace(
-        world,
+        snapshot,
         policies=tuple(policy for policy, reason in reasons if not reason),
         unmodelled=tuple(
             each
-            for each in world.unmodelled
+            for each in snapshot.unmodelled
             if (each.cluster, POLICY_KINDS.get((CLUSTER_POLICY_GROUP, each.kind))) not in kinds
         ),
         ignored=tuple(
@@ -193,11 +193,11 @@ def _without_ignored(world: World) -> World:
             for policy, reason in reasons
             if reason
         ),
-        rejected=tuple(policy for policy in world.policies if policy.rejection),
+        rejected=tuple(policy for policy in snapshot.policies if policy.rejection),
     )
 
 
-def world_from(
+def snapshot_from(
     engine: Engine,
     objects: Iterable[ApiObject],
     *,
@@ -207,11 +207,11 @@ def world_from(
     services: tuple[Service, ...] = (),
     options: EngineOptions | None = None,
     options_by_cluster: Mapping[str, EngineOptions] | None = None,
-) -> World:
-    """Build a `World` from API objects, ignoring the kinds of other engines."""
+) -> PolicySnapshot:
+    """Build a `PolicySnapshot` from API objects, ignoring the kinds of other engines."""
     objects = tuple(objects)
     calico = [each for each in objects if engine is Engine.CALICO and each.group in CALICO_GROUPS]
-    return World(
+    return PolicySnapshot(
         engine=engine,
         endpoints=endpoints,
         policies=tuple(_policy(each) for each in objects if each.policy_kind in ENFORCED[engine]),

@@ -21,7 +21,7 @@ from meshproof.analysis.policy.model import (
     FieldPath,
     Policy,
     PolicyKind,
-    World,
+    PolicySnapshot,
 )
 
 DELEGATED_VERIFICATION = "config.cilium.io/delegate-source-ip-verification"
@@ -96,9 +96,9 @@ def read_options(settings: Mapping[str, str], common: EngineOptions) -> EngineOp
     )
 
 
-def why_unenforced(world: World, pod: Endpoint) -> str:
+def why_unenforced(snapshot: PolicySnapshot, pod: Endpoint) -> str:
     """Return the setting with which Cilium lets all traffic of a pod pass, or ""."""
-    options = world.options_of(pod.cluster)
+    options = snapshot.options_of(pod.cluster)
     if options.enforcement_mode == "never":
         return "Cilium runs with enable-policy=never"
     if options.settings.get("policy-audit-mode") == "true":
@@ -106,11 +106,11 @@ def why_unenforced(world: World, pod: Endpoint) -> str:
     return "the pod's endpoint has PolicyAuditMode enabled" if pod.audited else ""
 
 
-def describe_bypasses(world: World, pod: Endpoint, direction: Direction) -> Iterator[str]:
+def describe_bypasses(snapshot: PolicySnapshot, pod: Endpoint, direction: Direction) -> Iterator[str]:
     """Describe the ways in which traffic of a pod may pass although the rules deny it."""
     for network in pod.other_networks:
         yield f"{pod.namespace}/{pod.name} is attached to the network {network}, to which these policies do not apply"
-    for key, value in world.options_of(pod.cluster).settings.items():
+    for key, value in snapshot.options_of(pod.cluster).settings.items():
         name, _, scope = key.partition("@")
         setting = f"{name}={value}" + (f" in {scope}" if scope else "")
         if (name, value) in _BYPASSES and direction is Direction.INGRESS:
@@ -119,11 +119,11 @@ def describe_bypasses(world: World, pod: Endpoint, direction: Direction) -> Iter
             yield f"{setting}: other iptables rules can accept traffic before Calico's"
 
 
-def describe_unknown_settings(world: World, pod: Endpoint) -> Iterator[str]:
+def describe_unknown_settings(snapshot: PolicySnapshot, pod: Endpoint) -> Iterator[str]:
     """Describe the settings of Cilium that may change the meaning of a pod's rules in a way that is not modelled."""
-    if world.engine is not Engine.CILIUM:
+    if snapshot.engine is not Engine.CILIUM:
         return
-    options = world.options_of(pod.cluster)
+    options = snapshot.options_of(pod.cluster)
     settings = options.settings
     unknown = {
         "enable-policy": options.enforcement_mode not in ("default", "always", "never"),
@@ -139,7 +139,7 @@ def describe_unknown_settings(world: World, pod: Endpoint) -> Iterator[str]:
         if scope and name in CILIUM_SETTINGS and value != settings.get(name, _DEFAULTS.get(name)):
             yield f"{scope} overrides cilium-config with {name}={value}"
     if _version(settings) < (1, 19):
-        for policy in (each for each in world.policies if each.cluster == pod.cluster):
+        for policy in (each for each in snapshot.policies if each.cluster == pod.cluster):
             if policy.namespace in ("", pod.namespace) and TOPOLOGY_LABELS in str(policy.specs):
                 yield f"{policy.path} uses {TOPOLOGY_LABELS} labels, which only some releases before 1.19 can match"
 
@@ -164,25 +164,25 @@ def _is_valid_filter(setting: str | None) -> bool:
     return bool(setting)
 
 
-def why_ignored(world: World, policy: Policy) -> str:
+def why_ignored(snapshot: PolicySnapshot, policy: Policy) -> str:
     """Return the reason why the CNI of an observed cluster ignores a policy, or ""."""
     if policy.rejection:
         return f"it was rejected: {policy.rejection}"
-    if world.engine is Engine.CILIUM:
+    if snapshot.engine is Engine.CILIUM:
         if policy.kind not in CILIUM_SWITCHES:
             return NOT_IN_CILIUM
         switch, default = CILIUM_SWITCHES[policy.kind], "false" if policy.kind in TIERED_KINDS else "true"
-        enabled = world.options_of(policy.cluster).settings.get(switch) or default
+        enabled = snapshot.options_of(policy.cluster).settings.get(switch) or default
         return "" if enabled == "true" else f"Cilium runs without {switch}"
-    if world.engine is Engine.CALICO and policy.kind in TIERED_KINDS - _calico_kinds(world, policy.cluster):
+    if snapshot.engine is Engine.CALICO and policy.kind in TIERED_KINDS - _calico_kinds(snapshot, policy.cluster):
         return (
             f"only Calico {_CALICO_RELEASES[policy.kind]} enforce this kind; the cluster's tiers show another release"
         )
     return ""
 
 
-def _calico_kinds(world: World, cluster: str) -> set[PolicyKind]:
-    tiers = {each.name for each in world.tiers if each.cluster == cluster}
+def _calico_kinds(snapshot: PolicySnapshot, cluster: str) -> set[PolicyKind]:
+    tiers = {each.name for each in snapshot.tiers if each.cluster == cluster}
     kinds = {kind for (kind, _), tier in CALICO_TIERS.items() if tier in tiers}
     # An upgrade to 3.32 leaves the tiers of the former kinds behind.
     return kinds & {PolicyKind.CLUSTER_NETWORK_POLICY} or kinds

@@ -9,7 +9,7 @@ from dataclasses import replace
 from meshproof.analysis.policy.conformance.closed_world import evaluate_remainder, probe_addresses
 from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import endpoint_of
-from meshproof.analysis.policy.model import Endpoint, World
+from meshproof.analysis.policy.model import Endpoint, PolicySnapshot
 from meshproof.analysis.policy.remainder.search import ExcessFlows, choose_probe_flow, labels_to_probe
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import PeerKind, Policies, WitnessProbe
@@ -40,15 +40,17 @@ def probe_witnesses(
     mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies
 ) -> tuple[WitnessProbe, ...]:
     """Return one result per excess in each cluster that was read completely."""
-    world, remainder = evaluate_remainder(policies, mesh.fleet.plan, probe_addresses(matrix.participants()))
+    snapshot, remainder = evaluate_remainder(policies, mesh.fleet.plan, probe_addresses(matrix.participants()))
     unread = {gap.region for gap in policies.gaps}
     excesses = [each for each in remainder.excess if each.pod.cluster not in unread]
-    points = _VantagePoints(mesh, world)
+    points = _VantagePoints(mesh, snapshot)
     for endpoint in matrix.endpoints:
         if endpoint.pod or endpoint.participant.kind is PeerKind.OUTSIDE:
             points.add(endpoint)
     flows = [points.flow(each) for each in excesses]
-    planned = _new_pods(mesh, probe_set, world, [each for each, flow in zip(excesses, flows, strict=True) if not flow])
+    planned = _new_pods(
+        mesh, probe_set, snapshot, [each for each, flow in zip(excesses, flows, strict=True) if not flow]
+    )
     try:
         running, gaps = start_test_pods(mesh, probe_set, planned, [UNDECLARED_PORT]) if planned else ((), ())
         for test_pod in running:
@@ -69,14 +71,14 @@ def probe_witnesses(
 class _VantagePoints:
     """The available probe endpoints, each with its counterpart in the policy model."""
 
-    def __init__(self, mesh: Mesh, world: World) -> None:
-        self._plan, self._world = mesh.fleet.plan, world
+    def __init__(self, mesh: Mesh, snapshot: PolicySnapshot) -> None:
+        self._plan, self._snapshot = mesh.fleet.plan, snapshot
         self.endpoints: list[FlowEndpoint] = []
         self._models: list[Endpoint] = []
 
     def add(self, endpoint: FlowEndpoint, labels: Mapping[str, str] | None = None) -> None:
         participant = endpoint.participant
-        real = (each for each in self._world.endpoints if each.address == participant.address)
+        real = (each for each in self._snapshot.endpoints if each.address == participant.address)
         model = (next(real, None) if participant.kind is PeerKind.MEMBER else None) or endpoint_of(
             self._plan, participant
         )
@@ -92,10 +94,10 @@ class _VantagePoints:
         if not database:
             return None
         test_pod = min(database, key=lambda model: model.address != excess.pod.address)
-        added = (model for model in self._models if model not in self._world.endpoints)
-        world = replace(self._world, endpoints=(*self._world.endpoints, *added))
+        added = (model for model in self._models if model not in self._snapshot.endpoints)
+        snapshot = replace(self._snapshot, endpoints=(*self._snapshot.endpoints, *added))
         nearest = sorted(self._models, key=lambda each: each.cluster != excess.pod.cluster)
-        flow = choose_probe_flow(self._plan, world, excess, test_pod, nearest)
+        flow = choose_probe_flow(self._plan, snapshot, excess, test_pod, nearest)
         if flow is None:
             return None
         source, target = map(self._models.index, (flow.source, flow.target))
@@ -104,12 +106,14 @@ class _VantagePoints:
         return FlowSpec(source, target, "connect" if kind == "tcp" else kind, flow.port, must_pass=True)
 
 
-def _new_pods(mesh: Mesh, probe_set: ProbeSet, world: World, excesses: Sequence[ExcessFlows]) -> list[PolicyPod]:
+def _new_pods(
+    mesh: Mesh, probe_set: ProbeSet, snapshot: PolicySnapshot, excesses: Sequence[ExcessFlows]
+) -> list[PolicyPod]:
     """Define test pods with the peer labels that the excesses require."""
     plan = mesh.fleet.plan
     assert plan.policy is not None
     namespace = plan.policy.namespace or mesh.fleet.probe_namespace
-    needed = filter(None, (labels_to_probe(plan, world, each, namespace) for each in excesses if not each.internal))
+    needed = filter(None, (labels_to_probe(plan, snapshot, each, namespace) for each in excesses if not each.internal))
     distinct = dict.fromkeys((region, tuple(labels.items())) for region, labels in needed)
     return [
         replace(define_test_pod(mesh.fleet, region, node, "", kind=PeerKind.NO_ROLE), labels=labels)

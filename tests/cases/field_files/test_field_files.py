@@ -21,7 +21,7 @@ from cryptography import x509
 from meshproof.analysis.dns import coredns
 from meshproof.analysis.policy import model
 from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.read import ApiObject, world_from
+from meshproof.analysis.policy.read import ApiObject, snapshot_from
 from meshproof.cli.main import main
 from meshproof.model.facts import (
     Database,
@@ -73,7 +73,7 @@ def decide(case, flow):
     )
     namespaces = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in pods}
     objects = [ApiObject("east", each) for each in yaml.safe_load_all(case["manifest"])]
-    world = world_from(model.Engine(case["engine"]), objects, endpoints=pods, namespaces=namespaces)
+    world = snapshot_from(model.Engine(case["engine"]), objects, endpoints=pods, namespaces=namespaces)
     decision = Evaluator(world).decide(model.Flow(*pods, model.Protocol.TCP, int(port)))
     return "unresolved" if decision.unresolved else "allow" if decision.allowed else "deny"
 

@@ -16,7 +16,7 @@ from meshproof.analysis.dns import coredns
 from meshproof.analysis.parsers.cockroach import parse_start_command
 from meshproof.analysis.policy import model
 from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.read import ApiObject, world_from
+from meshproof.analysis.policy.read import ApiObject, snapshot_from
 from meshproof.analysis.policy.remainder.search import Remainder, compute_remainder
 from meshproof.cli.main import main
 from meshproof.model.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
@@ -253,7 +253,7 @@ def policy_world(kind, plan):
             objects.append(ApiObject(local.name, each | {"spec": {"nets": nets}}))
     engine = model.Engine("kubernetes" if kind == "native" else kind)
     namespaces = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod, _ in roles}
-    return world_from(engine, objects, endpoints=tuple(pod for pod, _ in roles), namespaces=namespaces), roles
+    return snapshot_from(engine, objects, endpoints=tuple(pod for pod, _ in roles), namespaces=namespaces), roles
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -31,9 +31,9 @@ from meshproof.analysis.policy.model import (
     NetworkSet,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
     Service,
-    World,
 )
 from meshproof.analysis.policy.selectors.endpoint_labels import is_selectable, network_set_labels, pod_labels
 from meshproof.analysis.policy.selectors.label_index import LabelIndex, bit_positions, to_bitset
@@ -96,21 +96,21 @@ class ClusterView:
         invalid_policies: policies that the API server would reject, each with its error message.
     """
 
-    def __init__(self, world: World, cluster: str) -> None:
+    def __init__(self, snapshot: PolicySnapshot, cluster: str) -> None:
         self.cluster = cluster
-        self._world = world
-        federated = world.options.federation
-        pods = [each for each in world.endpoints if is_selectable(each) and (federated or each.cluster == cluster)]
-        self.remote_pods = tuple(each for each in world.endpoints if is_selectable(each) and each.cluster != cluster)
-        hosts = [each for each in world.host_endpoints if federated or each.cluster == cluster]
-        sets = [each for each in world.network_sets if each.cluster == cluster]
+        self._snapshot = snapshot
+        federated = snapshot.options.federation
+        pods = [each for each in snapshot.endpoints if is_selectable(each) and (federated or each.cluster == cluster)]
+        self.remote_pods = tuple(each for each in snapshot.endpoints if is_selectable(each) and each.cluster != cluster)
+        hosts = [each for each in snapshot.host_endpoints if federated or each.cluster == cluster]
+        sets = [each for each in snapshot.network_sets if each.cluster == cluster]
         self.resources: tuple[Selectable, ...] = (*pods, *hosts, *sets)
         self.has_pods = bool(pods)
         self.index = LabelIndex(
             [
-                *(pod_labels(each, world) for each in pods),
+                *(pod_labels(each, snapshot) for each in pods),
                 *(each.labels for each in hosts),
-                *(network_set_labels(each, world) for each in sets),
+                *(network_set_labels(each, snapshot) for each in sets),
             ]
         )
         self._positions = {_key(each): position for position, each in enumerate(self.resources)}
@@ -126,11 +126,11 @@ class ClusterView:
         self._sets = [(dual_stack_set(each.nets), position) for position, each in enumerate(sets, first_set)]
         self._address_cache: dict[IpAddress, int] = {}
         self._services: Mapping[tuple[str, str], Service] = {
-            (each.namespace, each.name): each for each in world.services if each.cluster == cluster
+            (each.namespace, each.name): each for each in snapshot.services if each.cluster == cluster
         }
-        local = (each for each in world.policies if each.cluster == cluster and each.kind in _PARSERS)
+        local = (each for each in snapshot.policies if each.cluster == cluster and each.kind in _PARSERS)
         parsed, self.invalid_policies = parse_specs(local, lambda policy: [_PARSERS[policy.kind](policy)])
-        self.tiers = _sort_tiers(world, cluster, parsed)
+        self.tiers = _sort_tiers(snapshot, cluster, parsed)
         self._policy_cache: dict[
             tuple[int, Direction, EnforcementStage], list[tuple[TierPolicies, list[CalicoPolicy]]]
         ] = {}
@@ -138,7 +138,7 @@ class ClusterView:
     @cached_property
     def remote_index(self) -> LabelIndex:
         """The label index of `remote_pods`."""
-        return LabelIndex([pod_labels(each, self._world) for each in self.remote_pods])
+        return LabelIndex([pod_labels(each, self._snapshot) for each in self.remote_pods])
 
     def position_of(self, endpoint: Selectable) -> int | None:
         """Return the position of an endpoint in `resources`, or None if it is not selectable."""
@@ -268,22 +268,22 @@ def _applies_at(policy: CalicoPolicy, stage: EnforcementStage) -> bool:
             return policy.pre_dnat
 
 
-def get_tier_settings(world: World, cluster: str, tier: str) -> tuple[float, bool]:
+def get_tier_settings(snapshot: PolicySnapshot, cluster: str, tier: str) -> tuple[float, bool]:
     """Return (order, default action is Deny). An undefined tier is assumed to precede `default`."""
-    return _tier_settings(world, cluster).get(tier, (0.0, True))
+    return _tier_settings(snapshot, cluster).get(tier, (0.0, True))
 
 
-def _tier_settings(world: World, cluster: str) -> dict[str, tuple[float, bool]]:
+def _tier_settings(snapshot: PolicySnapshot, cluster: str) -> dict[str, tuple[float, bool]]:
     return _BUILT_IN_TIERS | {
         each.name: (inf if each.order is None else each.order, each.default_action != "Pass")
-        for each in world.tiers
+        for each in snapshot.tiers
         if each.cluster == cluster
     }
 
 
-def _sort_tiers(world: World, cluster: str, policies: Iterable[CalicoPolicy]) -> tuple[TierPolicies, ...]:
+def _sort_tiers(snapshot: PolicySnapshot, cluster: str, policies: Iterable[CalicoPolicy]) -> tuple[TierPolicies, ...]:
     """Sort tiers by order and name. An undefined tier comes last and denies by default."""
-    settings = _tier_settings(world, cluster)
+    settings = _tier_settings(snapshot, cluster)
     by_tier = grouped((policy.tier, policy) for policy in policies)
     names = sorted(by_tier, key=lambda name: (name not in settings, settings.get(name, (inf, True))[0], name))
     return tuple(

@@ -23,7 +23,7 @@ from meshproof.analysis.policy.calico.rules import (
     protocol_bit,
     protocol_bits,
 )
-from meshproof.analysis.policy.model import DeadRule, Direction, World
+from meshproof.analysis.policy.model import DeadRule, Direction, PolicySnapshot
 from meshproof.analysis.policy.selectors.label_index import OverlapIndex, bit_positions, required_labels
 from meshproof.analysis.policy.selectors.satisfiable import (
     UndecidedError,
@@ -61,7 +61,7 @@ MAX_SHADOWS = 64
 """A rule that more rules than this would have to shadow together is assumed to be reachable."""
 
 
-def find_dead_calico_rules(world: World) -> tuple[DeadRule, ...]:
+def find_dead_calico_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
     """Return the dead rules of each cluster in evaluation order.
 
     A policy that applies to nothing is reported once, under its own path. Reasons that depend on existing endpoints are
@@ -69,24 +69,24 @@ def find_dead_calico_rules(world: World) -> tuple[DeadRule, ...]:
     """
     return tuple(
         replace(dead, cluster=cluster)
-        for cluster in policy_clusters(world)
-        for dead in DeadRuleFinder(ClusterView(world, cluster), world).find()
+        for cluster in policy_clusters(snapshot)
+        for dead in DeadRuleFinder(ClusterView(snapshot, cluster), snapshot).find()
     )
 
 
-def policy_clusters(world: World) -> tuple[str, ...]:
+def policy_clusters(snapshot: PolicySnapshot) -> tuple[str, ...]:
     """Return the clusters that have policies."""
-    return tuple(dict.fromkeys(policy.cluster for policy in world.policies))
+    return tuple(dict.fromkeys(policy.cluster for policy in snapshot.policies))
 
 
 class DeadRuleFinder:
     """Finds the dead rules of one cluster."""
 
-    def __init__(self, view: ClusterView, world: World) -> None:
+    def __init__(self, view: ClusterView, snapshot: PolicySnapshot) -> None:
         self._view = view
-        self._world = world
+        self._snapshot = snapshot
         self._shadows = ShadowAnalysis(view)
-        self._dual_stack = any(each.ipv6_address for each in world.endpoints)
+        self._dual_stack = any(each.ipv6_address for each in snapshot.endpoints)
 
     def find(self) -> Iterator[DeadRule]:
         """Yield the dead rules. A Kubernetes rule is dead only if all Calico rules that it expands to are."""
@@ -116,7 +116,7 @@ class DeadRuleFinder:
             reason = f"the policy selector {_IMPLICIT_LABEL_CONFLICT}"
             return DeadRule(path, "unsatisfiable-by-implicit-labels", explanation=reason)
         if self._view.has_pods and not self._view.selected(policy):
-            reason = explain_unmatched(self._view, self._world, policy.selector, subjects=True)
+            reason = explain_unmatched(self._view, self._snapshot, policy.selector, subjects=True)
             return DeadRule(path, "selects-no-endpoints", explanation=f"the policy selects no endpoint: {reason}")
         return None
 
@@ -156,7 +156,9 @@ class DeadRuleFinder:
             if entity.selector.included is not None:
                 members &= self._view.index.select(entity.selector.included)
                 if not members:
-                    reason = explain_unmatched(self._view, self._world, entity.selector.included, subjects=is_subject)
+                    reason = explain_unmatched(
+                        self._view, self._snapshot, entity.selector.included, subjects=is_subject
+                    )
                     return DeadRule(rule.name, "no-matching-peers", explanation=f"the {name} matches nothing: {reason}")
             if reason := self._undefined_ports(rule, entity, members):
                 return DeadRule(rule.name, "named-port-undefined", explanation=reason)
@@ -322,7 +324,7 @@ def _members(bits: int) -> IntervalSet:
     return IntervalSet.of((each, each) for each in bit_positions(bits))
 
 
-def explain_unmatched(view: ClusterView, world: World, selector: Selector, *, subjects: bool) -> str:
+def explain_unmatched(view: ClusterView, snapshot: PolicySnapshot, selector: Selector, *, subjects: bool) -> str:
     """Name the missing label, or the remote pods that would match.
 
     Set `subjects` for a selector of the endpoints that a policy applies to, as opposed to a rule's peers.
@@ -331,7 +333,7 @@ def explain_unmatched(view: ClusterView, world: World, selector: Selector, *, su
     pods = pluralize(remote.bit_count(), "pod")
     if remote and subjects:
         return f"{pods} in other clusters would match, but a policy applies only to the local cluster"
-    if remote and not world.options.federation:
+    if remote and not snapshot.options.federation:
         clusters = format_list(sorted({view.remote_pods[number].cluster for number in bit_positions(remote)}))
         return f"{pods} in {clusters} would match, but remote pods require federation or network sets with these labels"
     for term in conjuncts(selector):

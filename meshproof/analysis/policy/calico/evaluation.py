@@ -17,8 +17,8 @@ from meshproof.analysis.policy.model import (
     EndpointKind,
     Flow,
     HostEndpoint,
+    PolicySnapshot,
     Protocol,
-    World,
 )
 from meshproof.model.formatting import grouped
 
@@ -44,26 +44,26 @@ SPECIAL_PORTS = frozenset({VXLAN_PORT, *(port for ports in FAILSAFE.values() for
 class CalicoEngine:
     """Evaluates flows under Calico. Each cluster is indexed on first use."""
 
-    def __init__(self, world: World) -> None:
-        self.world = world
+    def __init__(self, snapshot: PolicySnapshot) -> None:
+        self.snapshot = snapshot
         self._views: dict[str, ClusterView] = {}
 
     @cached_property
     def _host_endpoints(self) -> Mapping[tuple[str, str], Sequence[HostEndpoint]]:
         """Host endpoints by (cluster, node)."""
-        return grouped(((each.cluster, each.node), each) for each in self.world.host_endpoints)
+        return grouped(((each.cluster, each.node), each) for each in self.snapshot.host_endpoints)
 
     def view(self, cluster: str) -> ClusterView:
         """Return the index of a cluster."""
         if cluster not in self._views:
-            self._views[cluster] = ClusterView(self.world, cluster)
+            self._views[cluster] = ClusterView(self.snapshot, cluster)
         return self._views[cluster]
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate egress at the source or ingress at the target.
 
         Raises:
-            ValueError: that pod is not in `World.endpoints`.
+            ValueError: that pod is not in `PolicySnapshot.endpoints`.
         """
         if flow.target.kind is EndpointKind.POD and _is_host_network(flow.source) and _share_node(flow):
             return _NODE_TO_LOCAL_POD
@@ -73,7 +73,7 @@ class CalicoEngine:
         if not _is_host_network(subject) or (_share_node(flow) and _is_host_network(flow.source)):
             return NOT_ENFORCED
         if _share_node(flow):
-            action = self.world.options_of(subject.cluster).default_endpoint_to_host_action
+            action = self.snapshot.options_of(subject.cluster).default_endpoint_to_host_action
             return DirectionDecision(action != "Drop", f"endpoint-to-host/{action}")
         host = self._host_endpoint(subject)
         return self._evaluate_host(host, flow, direction) if host else NOT_ENFORCED

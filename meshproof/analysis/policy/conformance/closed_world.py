@@ -7,8 +7,8 @@ from itertools import islice
 from meshproof.analysis.policy.conformance.flows import observed_flows
 from meshproof.analysis.policy.conformance.observed import FlowResult, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
-from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, World
-from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, world_of
+from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, PolicySnapshot
+from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, snapshot_of
 from meshproof.analysis.policy.remainder.flows import DEFAULT_ALLOW
 from meshproof.analysis.policy.remainder.search import ExcessFlows, Remainder, compute_remainder
 from meshproof.analysis.policy.settings import why_unenforced
@@ -34,8 +34,8 @@ def remainder_findings(
 
     `direction` selects flows with non-database peers; None selects both directions between database pods.
     """
-    world, result = evaluate_remainder(policies, plan, probe_addresses(enforcement.participants))
-    may_federate = world.engine is Engine.CALICO and not world.options.federation
+    snapshot, result = evaluate_remainder(policies, plan, probe_addresses(enforcement.participants))
+    may_federate = snapshot.engine is Engine.CALICO and not snapshot.options.federation
     unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("remotes"))]
     unknown = [each for each in result.unknown if direction in (None, each.direction)]
     gaps = [
@@ -53,10 +53,10 @@ def remainder_findings(
             plan, excess, unread, enforcement
         )
         if certain or (probe and probe.arrived):
-            violations.append(_finding(world, excess, probe))
+            violations.append(_finding(snapshot, excess, probe))
         elif not any(gap.region == excess.pod.cluster and gap.concerns("objects") for gap in unread):
-            gaps.append(_finding(world, excess, probe))
-    if world.engine is Engine.KUBERNETES and not violations:
+            gaps.append(_finding(snapshot, excess, probe))
+    if snapshot.engine is Engine.KUBERNETES and not violations:
         gaps += _unconfirmed_tiers(plan, policies, enforcement, direction)
     return violations, gaps
 
@@ -70,11 +70,11 @@ def _unconfirmed_tiers(
         return
     without = replace(policies, objects=objects)
     enforcing = set(_denying_clusters(plan, policies, without, enforcement))
-    world, remainder = evaluate_remainder(without, plan, probe_addresses(enforcement.participants))
+    snapshot, remainder = evaluate_remainder(without, plan, probe_addresses(enforcement.participants))
     for excess in remainder.excess:
         if direction is (None if excess.internal else excess.direction) and excess.pod.cluster not in enforcing:
             observed = "only the Admin or Baseline tier denies it, and no probe shows that the CNI enforces these tiers"
-            yield Finding(_finding(world, excess, None).subject, _EXPECTED, observed)
+            yield Finding(_finding(snapshot, excess, None).subject, _EXPECTED, observed)
 
 
 def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforcement: Enforcement) -> Iterator[str]:
@@ -94,16 +94,18 @@ def probe_addresses(participants: Iterable[Participant]) -> frozenset[IpAddress]
 
 
 @cached_on_facts
-def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IpAddress]) -> tuple[World, Remainder]:
+def evaluate_remainder(
+    policies: Policies, plan: Plan, transient: frozenset[IpAddress]
+) -> tuple[PolicySnapshot, Remainder]:
     """Return the policy model and its remainder. A region without database pods is evaluated for a planned pod."""
-    world = world_of(policies, plan)
+    snapshot = snapshot_of(policies, plan)
     role = next((each for each in intent_of(plan).roles if each.name == DATABASE), None)
     if role is None:
-        return world, Remainder()
+        return snapshot, Remainder()
     members = {(pod.region, pod.namespace, pod.name) for pod in database_pods(plan, policies)}
     database = [
         pod
-        for pod in world.endpoints
+        for pod in snapshot.endpoints
         if pod.labels.get(role.key) == role.value or (pod.cluster, pod.namespace, pod.name) in members
     ]
     planned = [
@@ -111,8 +113,8 @@ def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IpAd
         for region in plan.regions
         if all(pod.cluster != region.name for pod in database)
     ]
-    world = replace(world, endpoints=(*world.endpoints, *planned))
-    return world, compute_remainder(plan, world, [*database, *planned], transient.union(policies.transient))
+    snapshot = replace(snapshot, endpoints=(*snapshot.endpoints, *planned))
+    return snapshot, compute_remainder(plan, snapshot, [*database, *planned], transient.union(policies.transient))
 
 
 def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforcement: Enforcement) -> bool:
@@ -132,7 +134,7 @@ def _subject(cluster: str, direction: Direction) -> str:
     return f"{direction.value} of the database pods of " + RegionRef(cluster)
 
 
-def _finding(world: World, excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
+def _finding(snapshot: PolicySnapshot, excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
     pod, witness = excess.pod, excess.witness
     ends = [excess.peer, f"{pod.namespace}/{pod.name}"]
     source, target = ends if excess.direction is Direction.INGRESS else ends[::-1]
@@ -140,9 +142,9 @@ def _finding(world: World, excess: ExcessFlows, probe: WitnessProbe | None) -> F
     if excess.rule == DEFAULT_ALLOW:
         allows, cause = "no policy denies", "no enforced policy isolates the pod in this direction, or a Pass skips it"
         ignored = (
-            f"{each.rule} has no effect: {each.explanation}" for each in world.ignored if each.cluster == pod.cluster
+            f"{each.rule} has no effect: {each.explanation}" for each in snapshot.ignored if each.cluster == pod.cluster
         )
-        cause = why_unenforced(world, pod) or "; ".join((cause, *islice(ignored, 1)))
+        cause = why_unenforced(snapshot, pod) or "; ".join((cause, *islice(ignored, 1)))
     if pod.kind is EndpointKind.HOST_POD:
         cause = "the pod uses hostNetwork, and network policy does not apply to it"
     # Waivers match the subject: without rule and ports, accepting one flow would accept every later one.

@@ -36,11 +36,11 @@ from meshproof.analysis.policy.model import (
     NetworkSet,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
-    World,
 )
 from meshproof.analysis.policy.port_classes import partition_ports
-from meshproof.analysis.policy.read import world_of
+from meshproof.analysis.policy.read import snapshot_of
 from meshproof.analysis.policy.sets import address_number, dual_stack_set, parse_cidr
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, ProbeMode, ProbeOutcome
@@ -102,8 +102,8 @@ class PolicyPredictor:
         self._cache: dict[tuple[int, int, str, int], Decision | None] = {}
 
     @cached_property
-    def _observed(self) -> World:
-        return world_of(self._policies, self.plan)
+    def _observed(self) -> PolicySnapshot:
+        return snapshot_of(self._policies, self.plan)
 
     @cached_property
     def _test_endpoints(self) -> dict[IPv4Address, Endpoint]:
@@ -115,15 +115,15 @@ class PolicyPredictor:
         }
 
     @cached_property
-    def _world(self) -> World:
-        world = self._observed
+    def _snapshot(self) -> PolicySnapshot:
+        snapshot = self._observed
         if self._probes_listed:
-            world = with_probes_listed(world, intent_of(self.plan), self._participants)
-        return replace(world, endpoints=(*world.endpoints, *self._test_endpoints.values()))
+            snapshot = with_probes_listed(snapshot, intent_of(self.plan), self._participants)
+        return replace(snapshot, endpoints=(*snapshot.endpoints, *self._test_endpoints.values()))
 
     @cached_property
     def _evaluator(self) -> Evaluator:
-        return Evaluator(self._world)
+        return Evaluator(self._snapshot)
 
     @cached_property
     def _by_address(self) -> dict[IPv4Address, Endpoint]:
@@ -132,7 +132,7 @@ class PolicyPredictor:
     @cached_property
     def _dns(self) -> dict[str, Endpoint]:
         """A pod of each cluster's DNS."""
-        return dns_pods(self._world, self.plan.dns.namespace)
+        return dns_pods(self._snapshot, self.plan.dns.namespace)
 
     @cached_property
     def _unread(self) -> frozenset[str]:
@@ -152,7 +152,7 @@ class PolicyPredictor:
         if participant.kind is not PeerKind.API_SERVER:
             yield end, port
             return
-        nodes = (each for each in self._world.endpoints if each.kind is EndpointKind.HOST_POD)
+        nodes = (each for each in self._snapshot.endpoints if each.kind is EndpointKind.HOST_POD)
         node = next((each.address for each in nodes if each.cluster == participant.region), end.address)
         labels = {API_SERVER: ""}
         for target_port in (port, *_API_SERVER_PORTS):
@@ -173,7 +173,7 @@ class PolicyPredictor:
 
     def _unlisted(self, flow: ObservedFlow) -> bool:
         """Return whether only a network set that lacks a test pod explains the result."""
-        if not self._observed.network_sets and self._world.policies == self._observed.policies:
+        if not self._observed.network_sets and self._snapshot.policies == self._observed.policies:
             return False
         with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
         if with_probes is None or as_read is None:
@@ -194,7 +194,7 @@ class PolicyPredictor:
     @cached_property
     def _port_boundaries(self) -> Sequence[int]:
         """The first port of each range that all rules treat alike."""
-        return [first for first, _ in partition_ports(self._world, SPECIAL_PORTS)]
+        return [first for first, _ in partition_ports(self._snapshot, SPECIAL_PORTS)]
 
     def _decide(self, flow: ObservedFlow) -> Decision | None:
         source, protocol = self._endpoint(flow.source), Protocol(flow.trial.protocol)
@@ -295,12 +295,14 @@ class PolicyPredictor:
         key = source.role, source.region, flow.target.region
         if key not in self._admitting:
             pod, target = self._endpoint(source), self._endpoint(flow.target)
-            others = tuple(each for each in self._world.endpoints if each is not pod)
-            moved = (replace(pod, namespace=name) for region, name in self._world.namespaces if region == source.region)
+            others = tuple(each for each in self._snapshot.endpoints if each is not pod)
+            moved = (
+                replace(pod, namespace=name) for region, name in self._snapshot.namespaces if region == source.region
+            )
             admitted = (
                 each.namespace
                 for each in moved
-                if Evaluator(replace(self._world, endpoints=(*others, each)))
+                if Evaluator(replace(self._snapshot, endpoints=(*others, each)))
                 .decide(Flow(each, target, Protocol.TCP, flow.trial.port))
                 .allowed
             )
@@ -362,15 +364,17 @@ def _explain_decider(end: DirectionDecision, region: str) -> str:
     return f"rule {end.decider} of {region}"
 
 
-def with_probes_listed(world: World, intent: PolicyPlan, participants: Sequence[Participant]) -> World:
-    """Return a copy of `world` in which each /32 or /128 list includes the test pods of its role and region."""
+def with_probes_listed(
+    snapshot: PolicySnapshot, intent: PolicyPlan, participants: Sequence[Participant]
+) -> PolicySnapshot:
+    """Return a copy of `snapshot` in which each /32 or /128 list includes the test pods of its role and region."""
     probes = [each for each in participants if each.kind is PeerKind.ROLE]
 
     def extend(network_set: NetworkSet) -> NetworkSet:
         if any(parse_cidr(net).num_addresses > 1 for net in network_set.nets):
             return network_set
         members = dual_stack_set(network_set.nets)
-        pods = [(pod, ip) for pod in world.endpoints for ip in pod.addresses if address_number(ip) in members]
+        pods = [(pod, ip) for pod in snapshot.endpoints for ip in pod.addresses if address_number(ip) in members]
         added = []
         for probe in probes:
             labels = intent.labels(probe.role, probe.region).items()
@@ -385,11 +389,13 @@ def with_probes_listed(world: World, intent: PolicyPlan, participants: Sequence[
                 added.append(str(ip_network(probe.ip)))
         return replace(network_set, nets=(*network_set.nets, *added))
 
-    policies = tuple(_with_ip_blocks(policy, world, intent, probes) for policy in world.policies)
-    return replace(world, network_sets=tuple(map(extend, world.network_sets)), policies=policies)
+    policies = tuple(_with_ip_blocks(policy, snapshot, intent, probes) for policy in snapshot.policies)
+    return replace(snapshot, network_sets=tuple(map(extend, snapshot.network_sets)), policies=policies)
 
 
-def _with_ip_blocks(policy: Policy, world: World, intent: PolicyPlan, probes: Sequence[Participant]) -> Policy:
+def _with_ip_blocks(
+    policy: Policy, snapshot: PolicySnapshot, intent: PolicyPlan, probes: Sequence[Participant]
+) -> Policy:
     """Add the test pods to each NetworkPolicy rule that lists a remote pod of the same role and region by IP."""
     if policy.kind is not PolicyKind.KUBERNETES_NETWORK_POLICY:
         return policy
@@ -397,7 +403,7 @@ def _with_ip_blocks(policy: Policy, world: World, intent: PolicyPlan, probes: Se
     def extend(rule: Mapping[str, Any], peer_key: str) -> Mapping[str, Any]:
         cidrs = {parse_cidr(peer["ipBlock"]["cidr"]) for peer in rule.get(peer_key) or () if peer.get("ipBlock")}
         hosts = {cidr[0] for cidr in cidrs if cidr.num_addresses == 1}
-        remote = (pod for pod in world.endpoints if hosts and pod.cluster != policy.cluster)
+        remote = (pod for pod in snapshot.endpoints if hosts and pod.cluster != policy.cluster)
         pods = [(pod, ip) for pod in remote for ip in pod.addresses if ip in hosts]
         added = [{"ipBlock": {"cidr": str(ip_network(each.ip))}} for each in probes if _lists_peer(pods, each, intent)]
         return {**rule, peer_key: [*rule[peer_key], *added]} if added else rule

@@ -13,7 +13,15 @@ from meshproof.analysis.policy.cilium import parse_cilium_specs
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED
 from meshproof.analysis.policy.kubernetes import parse_cluster_policy
-from meshproof.analysis.policy.model import TIERED_KINDS, Direction, Engine, Policy, PolicyKind, Protocol, World
+from meshproof.analysis.policy.model import (
+    TIERED_KINDS,
+    Direction,
+    Engine,
+    Policy,
+    PolicyKind,
+    PolicySnapshot,
+    Protocol,
+)
 from meshproof.analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE_PREFIX, ORCHESTRATOR
 from meshproof.analysis.policy.selectors.endpoint_labels import NAMESPACE as CALICO_NAMESPACE
 from meshproof.analysis.policy.selectors.label_index import OverlapIndex, bit_positions, required_labels
@@ -114,9 +122,9 @@ class _PolicySummary:
         )
 
 
-def find_unintended_effects(world: World, dead: Collection[tuple[str, str]]) -> Iterator[UnintendedEffect]:
+def find_unintended_effects(snapshot: PolicySnapshot, dead: Collection[tuple[str, str]]) -> Iterator[UnintendedEffect]:
     """Yield an entry per policy with unintended effects. `dead` holds the (cluster, path) of the dead rules."""
-    summaries = [summary for policy in world.policies for summary in _summarize(policy, world, dead)]
+    summaries = [summary for policy in snapshot.policies for summary in _summarize(policy, snapshot, dead)]
     overlaps = OverlapIndex([required_labels(summary.subject) for summary in summaries])
     for summary in summaries:
         candidates = [
@@ -143,17 +151,19 @@ def find_unintended_effects(world: World, dead: Collection[tuple[str, str]]) -> 
             yield UnintendedEffect(summary.policy, denied, deny_only, dns_blocked, dns_rule_missing)
 
 
-def _summarize(policy: Policy, world: World, dead: Collection[tuple[str, str]]) -> Iterator[_PolicySummary]:
-    name = world.options.cluster_names.get(policy.cluster, policy.cluster)
+def _summarize(policy: Policy, snapshot: PolicySnapshot, dead: Collection[tuple[str, str]]) -> Iterator[_PolicySummary]:
+    name = snapshot.options.cluster_names.get(policy.cluster, policy.cluster)
     if policy.kind in _CALICO_KINDS:
-        yield from _summarize_calico(policy, world, dead)
+        yield from _summarize_calico(policy, snapshot, dead)
     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
         yield _summarize_spec(kubernetes.parse_network_policy(policy, name), name, dead)
-    elif policy.kind in TIERED_KINDS and world.engine is not Engine.CILIUM:
+    elif policy.kind in TIERED_KINDS and snapshot.engine is not Engine.CILIUM:
         yield _summarize_spec(parse_cluster_policy(policy, name), name, dead)
     elif policy.kind in _CILIUM_KINDS:
         yield from (
-            _summarize_spec(spec, name, dead) for spec in parse_cilium_specs(policy, name, world) if _selects_pods(spec)
+            _summarize_spec(spec, name, dead)
+            for spec in parse_cilium_specs(policy, name, snapshot)
+            if _selects_pods(spec)
         )
 
 
@@ -163,7 +173,9 @@ def _selects_pods(spec: ParsedSpec) -> bool:
     return not find_conflict(spec.subject) and required.isdisjoint({f"{RESERVED}health", f"{RESERVED}ingress"})
 
 
-def _summarize_calico(policy: Policy, world: World, dead: Collection[tuple[str, str]]) -> Iterator[_PolicySummary]:
+def _summarize_calico(
+    policy: Policy, snapshot: PolicySnapshot, dead: Collection[tuple[str, str]]
+) -> Iterator[_PolicySummary]:
     parsed = calico_rules.parse_calico_policy(policy)
     if parsed.is_normal:
         allow_rules = tuple(
@@ -186,7 +198,7 @@ def _summarize_calico(policy: Policy, world: World, dead: Collection[tuple[str, 
             for direction, rules in deny_rules.items()
             if rules and not any(rule.matches_all for rule in rules)
         )
-        tier_order, default_deny = get_tier_settings(world, policy.cluster, parsed.tier)
+        tier_order, default_deny = get_tier_settings(snapshot, policy.cluster, parsed.tier)
         yield _PolicySummary(
             policy,
             parsed.selector,

@@ -13,7 +13,15 @@ from meshproof.analysis.policy.lint.validators import (
     check_policy_types,
     check_port,
 )
-from meshproof.analysis.policy.model import TIERED_KINDS, Engine, FieldIssue, FieldPath, Policy, PolicyKind, World
+from meshproof.analysis.policy.model import (
+    TIERED_KINDS,
+    Engine,
+    FieldIssue,
+    FieldPath,
+    Policy,
+    PolicyKind,
+    PolicySnapshot,
+)
 from meshproof.analysis.policy.settings import NOT_IN_CILIUM, unsupported_by_calico
 
 _PROTOCOLS = ("TCP", "UDP", "SCTP")
@@ -89,16 +97,16 @@ def check_tiered_policy(spec: Mapping[str, Any], kind: str, name: str) -> Iterat
             yield from _check_tiered_rule(("spec", direction, index), rule, peers, ports, limit)
 
 
-def check_enforcement(world: World) -> Iterator[tuple[Policy, FieldIssue]]:
+def check_enforcement(snapshot: PolicySnapshot) -> Iterator[tuple[Policy, FieldIssue]]:
     """Report priority ties, and the kinds and fields that the engine of the other manifests does not implement."""
-    policies = [each for each in world.policies if each.kind in TIERED_KINDS]
+    policies = [each for each in snapshot.policies if each.kind in TIERED_KINDS]
     for policy in policies:
-        if world.engine is Engine.CILIUM and policy.kind is not PolicyKind.CLUSTER_NETWORK_POLICY:
+        if snapshot.engine is Engine.CILIUM and policy.kind is not PolicyKind.CLUSTER_NETWORK_POLICY:
             yield policy, FieldIssue(("kind",), NOT_IN_CILIUM, "use CiliumClusterwideNetworkPolicy", "unsupported")
-        for path in unsupported_by_calico(policy.specs[0]) if world.engine is Engine.CALICO else ():
+        for path in unsupported_by_calico(policy.specs[0]) if snapshot.engine is Engine.CALICO else ():
             message = f"Calico does not implement {path[-1]}, so the rule is not enforced as written"
             yield policy, FieldIssue(("spec", *path), message, "use CIDRs and port numbers", "unsupported")
-    for first, second, _ in KubernetesEngine(world).cluster_policies.ties if policies else ():
+    for first, second, _ in KubernetesEngine(snapshot).cluster_policies.ties if policies else ():
         message = f"policy {first.policy.name} has the same priority and may select the same pods"
         yield second.policy, FieldIssue(("spec", "priority"), message, "use distinct priorities", "same-priority")
 

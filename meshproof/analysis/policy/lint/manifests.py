@@ -177,7 +177,7 @@ class InventoryError(ValueError):
 
 @dataclass(frozen=True)
 class PodInventory:
-    """Pods and their inherited labels, keyed as in `World`. The cluster name is "", as it is for manifests."""
+    """Pods and their inherited labels, keyed as in `PolicySnapshot`. The cluster name is "", as it is for manifests."""
 
     endpoints: tuple[Endpoint, ...] = ()
     namespaces: Mapping[tuple[str, str], Mapping[str, str]] = field(default_factory=dict)

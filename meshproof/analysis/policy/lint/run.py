@@ -25,10 +25,10 @@ from meshproof.analysis.policy.model import (
     FieldPath,
     Policy,
     PolicyKind,
-    World,
+    PolicySnapshot,
     format_field_path,
 )
-from meshproof.analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, ENFORCED, ApiObject, world_from
+from meshproof.analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, ENFORCED, ApiObject, snapshot_from
 from meshproof.analysis.policy.schema import KINDS, validate_fields
 from meshproof.analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE
 from meshproof.analysis.policy.selectors.label_index import required_labels
@@ -167,32 +167,32 @@ def _check_spec(document: Mapping[str, Any], api_object: ApiObject) -> Iterator[
 
 def _check_rules(manifests: list[PolicyManifest], inventory: PodInventory) -> Iterator[LintFinding]:
     objects = list(_assign_clusters(manifests))
-    worlds = (
-        world_from(engine, members)
+    snapshots = (
+        snapshot_from(engine, members)
         for engine, members in _group_by_engine([api_object for api_object, _ in objects]).items()
     )
-    for world, other_cluster_specs in (variant for each in worlds for variant in expand_cluster_names(each)):
-        policies = {(policy.cluster, policy.path): policy for policy in world.policies}
+    for snapshot, other_cluster_specs in (variant for each in snapshots for variant in expand_cluster_names(each)):
+        policies = {(policy.cluster, policy.path): policy for policy in snapshot.policies}
         by_source = {api_object.source: manifest for api_object, manifest in objects}
-        static = {(each.cluster, each.rule): each for each in dead_rules(world)}
-        with_pods = dead_rules(_with_inventory(world, inventory)) if inventory.endpoints else ()
+        static = {(each.cluster, each.rule): each for each in dead_rules(snapshot)}
+        with_pods = dead_rules(_with_inventory(snapshot, inventory)) if inventory.endpoints else ()
         current = {(each.cluster, each.rule): each for each in with_pods}
-        titles = {policy.path: by_source[policy.source].title for policy in world.policies}
+        titles = {policy.path: by_source[policy.source].title for policy in snapshot.policies}
         for key, each in (current | static).items():
             policy = _find_policy(key, policies)
             if each.reason not in _REPORTED_PER_OBJECT and key not in other_cluster_specs:
                 yield _dead_rule_finding(each, policy, by_source[policy.source], titles)
-        for policy, issue in kubernetes.check_enforcement(world):
+        for policy, issue in kubernetes.check_enforcement(snapshot):
             yield _to_finding(by_source[policy.source], issue)
         invalid = {key for key, each in static.items() if each.reason == "invalid"}
-        valid = tuple(each for each in world.policies if (each.cluster, each.path) not in invalid)
-        for effect in find_unintended_effects(replace(world, policies=valid), static):
+        valid = tuple(each for each in snapshot.policies if (each.cluster, each.path) not in invalid)
+        for effect in find_unintended_effects(replace(snapshot, policies=valid), static):
             yield from _effect_findings(effect, by_source[effect.policy.source])
 
 
-def _with_inventory(world: World, inventory: PodInventory) -> World:
+def _with_inventory(snapshot: PolicySnapshot, inventory: PodInventory) -> PolicySnapshot:
     return replace(
-        world,
+        snapshot,
         endpoints=inventory.endpoints,
         namespaces=inventory.namespaces,
         service_accounts=inventory.service_accounts,
@@ -310,12 +310,12 @@ def _to_finding(manifest: PolicyManifest, issue: FieldIssue) -> LintFinding:
     return replace(result, location=format_field_path(issue.path), detail=issue.detail, remedy=issue.remedy)
 
 
-def expand_cluster_names(world: World) -> Iterator[tuple[World, set[tuple[str, str]]]]:
-    """Yield a copy of the world for each cluster name that a selector requires, or the world itself if none does.
+def expand_cluster_names(snapshot: PolicySnapshot) -> Iterator[tuple[PolicySnapshot, set[tuple[str, str]]]]:
+    """Yield a copy of the snapshot for each cluster name that a selector requires, or the snapshot itself if none does.
 
     Each comes with the (cluster, path) of the specs that target another cluster and are expected to select nothing.
     """
-    specs = parse_cilium_policies(world, Identities(world))[0] if world.engine is Engine.CILIUM else ()
+    specs = parse_cilium_policies(snapshot, Identities(snapshot))[0] if snapshot.engine is Engine.CILIUM else ()
     # Skip the first requirement, which is the implicit local cluster.
     explicit = {
         (spec.policy.cluster, spec.path): spec.subject[1:] for spec in specs if not find_conflict(spec.subject[1:])
@@ -323,13 +323,13 @@ def expand_cluster_names(world: World) -> Iterator[tuple[World, set[tuple[str, s
     requirements = (each for subject in explicit.values() for each in subject if each.key == CLUSTER)
     names = sorted({name for each in requirements if each.operator is LabelOperator.IN for name in each.values})
     if not names:
-        yield world, set()
+        yield snapshot, set()
     for name in names:
-        options = replace(world.options, cluster_names={policy.cluster: name for policy in world.policies})
+        options = replace(snapshot.options, cluster_names={policy.cluster: name for policy in snapshot.policies})
         other_cluster_specs = {
             key for key, subject in explicit.items() if find_conflict((equals(CLUSTER, name), *subject))
         }
-        yield replace(world, options=options), other_cluster_specs
+        yield replace(snapshot, options=options), other_cluster_specs
 
 
 def suggest_selector(rule: Mapping[str, Any], namespace: str) -> str:

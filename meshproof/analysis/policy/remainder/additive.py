@@ -8,7 +8,7 @@ from meshproof.analysis.policy.additive import AdditiveRule, PortMatch, RulePeer
 from meshproof.analysis.policy.calico.rules import CalicoAction
 from meshproof.analysis.policy.cilium import CiliumEngine
 from meshproof.analysis.policy.kubernetes import ADMIN, BASELINE, KubernetesEngine
-from meshproof.analysis.policy.model import Direction, Endpoint, Protocol, World
+from meshproof.analysis.policy.model import Direction, Endpoint, PolicySnapshot, Protocol
 from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.flows import (
     ALL_FLOWS,
@@ -37,10 +37,10 @@ _NODES = In(KIND, frozenset({flows.HOST, flows.NODE}))
 
 
 def kubernetes_chains(
-    world: World, engine: KubernetesEngine, pod: Endpoint, direction: Direction
+    snapshot: PolicySnapshot, engine: KubernetesEngine, pod: Endpoint, direction: Direction
 ) -> Iterator[RuleChain]:
     """Yield a pod's chains for the Admin tier, NetworkPolicy and the Baseline tier."""
-    translator = _Translator(world, pod, ALL_FLOWS)
+    translator = _Translator(snapshot, pod, ALL_FLOWS)
 
     def tier(name: str) -> RuleChain:
         return RuleChain(tuple(map(translator.rule, engine.cluster_policies.rules(name, pod, direction))), drops=False)
@@ -51,15 +51,17 @@ def kubernetes_chains(
     yield tier(BASELINE)
 
 
-def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: Direction) -> Iterator[RuleChain]:
+def cilium_chains(
+    snapshot: PolicySnapshot, engine: CiliumEngine, pod: Endpoint, direction: Direction
+) -> Iterator[RuleChain]:
     """Yield a pod's chain of deny rules, then its chain of allow rules."""
-    options = world.options_of(pod.cluster)
+    options = snapshot.options_of(pod.cluster)
     local = Equal(flows.CLUSTER, engine.index.identities.cluster_name(pod.cluster))
     external = _WORLD if options.meshed else any_of(_WORLD, all_of(_PODS, none_of(local)))
     by_cidr = any_of(
         external, *(peers for kind, peers in (("nodes", _NODES), ("pods", _PODS)) if options.cidrs_match(kind))
     )
-    translator, applied = _Translator(world, pod, by_cidr, external), engine.index.effective_rules(pod, direction)
+    translator, applied = _Translator(snapshot, pod, by_cidr, external), engine.index.effective_rules(pod, direction)
     yield RuleChain(tuple(map(translator.rule, applied.deny_rules)), drops=False)
     isolated = bool(applied.isolated_by) or options.enforcement_mode == "always"
     yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), isolated)
@@ -69,7 +71,7 @@ def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: 
 class _Translator:
     """`by_cidr` is the set of peers that a CIDR can match, and `external` that of the peers without an identity."""
 
-    world: World
+    snapshot: PolicySnapshot
     pod: Endpoint
     by_cidr: Selector
     external: Selector = _WORLD
@@ -96,7 +98,7 @@ class _Translator:
         if span.name and direction is Direction.INGRESS:
             ports = flows.own_port(span.name, self.pod)
         elif span.name:
-            ports = flows.peer_port(span.name, self.world.endpoints)
+            ports = flows.peer_port(span.name, self.snapshot.endpoints)
         elif span.protocol in (Protocol.ICMP, Protocol.ICMPV6):
             ports = within(flows.ICMP, IntervalSet.of([(span.first * 256, span.last * 256 + 255)]))
         else:
@@ -128,11 +130,11 @@ class _Translator:
 
     def _with_visible_label(self, key: str) -> Selector:
         """Match the pods whose identity can have a label. A cluster without known settings is like the local one."""
-        identities = identity.Identities(self.world)
+        identities = identity.Identities(self.snapshot)
         locally = identities.is_visible(key, self.pod.cluster)
         differing = (
             Equal(flows.CLUSTER, identities.cluster_name(cluster))
-            for cluster in self.world.options_by_cluster
+            for cluster in self.snapshot.options_by_cluster
             if identities.is_visible(key, cluster) != locally
         )
         identified = ALL_FLOWS if self.external is _WORLD else none_of(self.external)

@@ -15,7 +15,7 @@ from meshproof.analysis.policy.model import (
     EndpointKind,
     Policy,
     PolicyKind,
-    World,
+    PolicySnapshot,
     format_field_path,
 )
 from meshproof.analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
@@ -26,36 +26,36 @@ from meshproof.analysis.policy.settings import describe_unknown_settings, why_un
 
 def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[RuleChain, ...]:
     """Return the chains of a pod in one direction; none for a hostNetwork pod, or without enforcement."""
-    world, engine = evaluator.world, evaluator.engine
-    if pod.kind is not EndpointKind.POD or why_unenforced(world, pod):
+    snapshot, engine = evaluator.snapshot, evaluator.engine
+    if pod.kind is not EndpointKind.POD or why_unenforced(snapshot, pod):
         return ()
     if isinstance(engine, CalicoEngine):
-        return tuple(calico_chains(world, engine.view(pod.cluster), pod, direction))
+        return tuple(calico_chains(snapshot, engine.view(pod.cluster), pod, direction))
     if isinstance(engine, CiliumEngine):
-        return tuple(cilium_chains(world, engine, pod, direction))
-    return tuple(kubernetes_chains(world, engine, pod, direction))
+        return tuple(cilium_chains(snapshot, engine, pod, direction))
+    return tuple(kubernetes_chains(snapshot, engine, pod, direction))
 
 
 def describe_unmodelled(
     evaluator: Evaluator, pod: Endpoint, direction: Direction, chains: tuple[RuleChain, ...]
 ) -> Iterator[str]:
     """Describe each kind, field or value that `chains` omit and that may affect the pod."""
-    world, engine = evaluator.world, evaluator.engine
-    yield from (f"{each} {each.reason}" for each in unmodelled_policies(world, pod, direction))
+    snapshot, engine = evaluator.snapshot, evaluator.engine
+    yield from (f"{each} {each.reason}" for each in unmodelled_policies(snapshot, pod, direction))
     if isinstance(engine, KubernetesEngine):
         yield from engine.cluster_policies.describe_ties(pod, direction)
     refused = _unparsed(evaluator, pod)
     rules = [match.rule for chain in chains for match in chain.matches]
-    yield from describe_unknown_settings(world, pod)
-    for policy in world.policies:
+    yield from describe_unknown_settings(snapshot, pod)
+    for policy in snapshot.policies:
         in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
         if not in_scope or policy.kind is PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
             continue
         yield from (f"{policy.path} cannot be evaluated: {reason}" for each, reason in refused if each is policy)
         applies = any(rule.startswith(f"{policy.path}/") for rule in rules)
         if policy.kind in TIERED_KINDS:  # its rules vanish if all their peers are unknown
-            applies = subject_may_select(policy.specs[0], world, pod)
-        if (error := find_validation_error(world, policy)) and _may_apply(world, policy, pod, direction):
+            applies = subject_may_select(policy.specs[0], snapshot, pod)
+        if (error := find_validation_error(snapshot, policy)) and _may_apply(snapshot, policy, pod, direction):
             yield f"{policy.path} may not be enforced: {error}"
         for path in unmodelled_fields(policy):
             # A field outside the rules may change which pods the policy selects.
@@ -64,16 +64,16 @@ def describe_unmodelled(
                 yield f"the field {format_field_path(path)} of {policy.path} is not modelled"
 
 
-def describe_rejected(world: World, pod: Endpoint, direction: Direction) -> Iterator[str]:
+def describe_rejected(snapshot: PolicySnapshot, pod: Endpoint, direction: Direction) -> Iterator[str]:
     """Describe a pod's rejected policies. An agent keeps the last version that it accepted, which cannot be read."""
-    for policy in world.rejected:
-        if policy.cluster == pod.cluster and _may_apply(world, policy, pod, direction):
+    for policy in snapshot.rejected:
+        if policy.cluster == pod.cluster and _may_apply(snapshot, policy, pod, direction):
             yield f"{policy.path} was rejected, and an earlier version may be in force: {policy.rejection}"
 
 
-def _may_apply(world: World, policy: Policy, pod: Endpoint, direction: Direction) -> bool:
+def _may_apply(snapshot: PolicySnapshot, policy: Policy, pod: Endpoint, direction: Direction) -> bool:
     """Return whether a policy has rules for a pod or isolates it, or cannot be parsed to tell."""
-    evaluator = Evaluator(replace(world, policies=(policy,), endpoints=(pod,)))
+    evaluator = Evaluator(replace(snapshot, policies=(policy,), endpoints=(pod,)))
     return policy.namespace in ("", pod.namespace) and (
         bool(_unparsed(evaluator, pod))
         or any(
@@ -88,11 +88,11 @@ def _unparsed(evaluator: Evaluator, pod: Endpoint) -> Sequence[tuple[Policy, str
     return engine.view(pod.cluster).invalid_policies if isinstance(engine, CalicoEngine) else engine.invalid_policies
 
 
-def find_validation_error(world: World, policy: Policy) -> str:
+def find_validation_error(snapshot: PolicySnapshot, policy: Policy) -> str:
     """Return an error for which Felix or the Cilium agent ignores a policy that the API server has stored, or ""."""
     match policy.kind:
         case PolicyKind.CILIUM_NETWORK_POLICY | PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY:
-            if world.options_of(policy.cluster).settings.get("enable-l7-proxy") == "false" and _has_l7_rules(policy):
+            if snapshot.options_of(policy.cluster).settings.get("enable-l7-proxy") == "false" and _has_l7_rules(policy):
                 return "it has L7 rules, and Cilium runs with enable-l7-proxy=false"
             issues = cilium.check_policy({"specs": policy.specs}, clusterwide=not policy.namespace)
         case PolicyKind.NETWORK_POLICY | PolicyKind.GLOBAL_NETWORK_POLICY:

@@ -9,7 +9,7 @@ from meshproof.analysis.policy.calico.cluster_view import ClusterView, Enforceme
 from meshproof.analysis.policy.calico.evaluation import VXLAN_PORT
 from meshproof.analysis.policy.calico.rules import PROTOCOL_NUMBERS, CalicoAction, CalicoRule, EntityRule
 from meshproof.analysis.policy.identity import Identities
-from meshproof.analysis.policy.model import Direction, Endpoint, HostEndpoint, NetworkSet, Protocol, World
+from meshproof.analysis.policy.model import Direction, Endpoint, HostEndpoint, NetworkSet, PolicySnapshot, Protocol
 from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.flows import (
     ADDRESS,
@@ -41,14 +41,16 @@ _VXLAN = RuleMatch(
 )
 
 
-def calico_chains(world: World, view: ClusterView, pod: Endpoint, direction: Direction) -> Iterator[RuleChain]:
+def calico_chains(
+    snapshot: PolicySnapshot, view: ClusterView, pod: Endpoint, direction: Direction
+) -> Iterator[RuleChain]:
     """Yield a chain for each tier that applies to a pod. Host endpoint policies are ignored."""
     member = view.position_of(pod)
     if member is None:
         return
     if direction is Direction.EGRESS:
         yield RuleChain((_VXLAN,), drops=False)
-    translator = _Translator(world, view, pod)
+    translator = _Translator(snapshot, view, pod)
     for tier, policies in view.applicable_policies(member, direction, EnforcementStage.NORMAL):
         matches: list[RuleMatch] = []
         for _, tied in groupby(policies, key=lambda policy: policy.precedence):
@@ -73,7 +75,7 @@ def _in_any_order(policies: list[list[RuleMatch]]) -> list[RuleMatch]:
 
 @dataclass(frozen=True)
 class _Translator:
-    world: World
+    snapshot: PolicySnapshot
     view: ClusterView
     pod: Endpoint
 
@@ -129,11 +131,11 @@ class _Translator:
 
     @property
     def _local(self) -> Selector:
-        return Equal(flows.CLUSTER, Identities(self.world).cluster_name(self.pod.cluster))
+        return Equal(flows.CLUSTER, Identities(self.snapshot).cluster_name(self.pod.cluster))
 
     @property
     def _known_pods(self) -> Selector:
-        return Has(flows.CLUSTER) if self.world.options.federation else self._local
+        return Has(flows.CLUSTER) if self.snapshot.options.federation else self._local
 
     def _selected(self, selector: Selector, *, by_domain: bool = False) -> Selector:
         """Match pods by label, and network sets and host endpoints by address."""

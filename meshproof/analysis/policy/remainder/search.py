@@ -10,7 +10,7 @@ from meshproof.analysis.policy.additive import PORT_PROTOCOLS
 from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labels
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import Identities, same_node
-from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol, World
+from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, PolicySnapshot, Protocol
 from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.allowed import build_chains, describe_rejected, describe_unmodelled
 from meshproof.analysis.policy.remainder.flows import (
@@ -97,26 +97,26 @@ class Remainder:
 
 
 def compute_remainder(
-    plan: Plan, world: World, database: Sequence[Endpoint], transient: Iterable[IpAddress] = ()
+    plan: Plan, snapshot: PolicySnapshot, database: Sequence[Endpoint], transient: Iterable[IpAddress] = ()
 ) -> Remainder:
     """Return the flows to and from the database that the policies allow beyond `plan.policy`.
 
     Args:
         plan: its intent must have the role `database`.
-        world: the policies and existing pods.
-        database: the database pods among `world.endpoints`.
+        snapshot: the policies and existing pods.
+        database: the database pods among `snapshot.endpoints`.
         transient: addresses of test pods and terminating pods, which a network set may still list.
     """
     assert plan.policy is not None
-    evaluator, search = Evaluator(world), _Search(plan, PeerClasses(plan, world, transient), database)
+    evaluator, search = Evaluator(snapshot), _Search(plan, PeerClasses(plan, snapshot, transient), database)
     for pod in database:
         for direction in Direction:
             chains = build_chains(evaluator, pod, direction)
             for reason in describe_unmodelled(evaluator, pod, direction, chains):
                 search.unknown.append(RemainderGap(pod.cluster, direction, reason, may_deny=True))
-            for reason in (*describe_bypasses(world, pod, direction), *describe_rejected(world, pod, direction)):
+            for reason in (*describe_bypasses(snapshot, pod, direction), *describe_rejected(snapshot, pod, direction)):
                 search.unknown.append(RemainderGap(pod.cluster, direction, reason))
-            undeclared = none_of(intended_flows(plan, plan.policy, world, pod, direction))
+            undeclared = none_of(intended_flows(plan, plan.policy, snapshot, pod, direction))
             for rule, allowed in allowed_by_rule(chains).items():
                 search.examine(pod, direction, rule, all_of(undeclared, allowed))
     return Remainder(tuple(search.excess.values()), tuple(dict.fromkeys(search.unknown)))
@@ -170,12 +170,14 @@ class _Search:
             yield True, inside, witness
 
 
-def intended_flows(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, direction: Direction) -> Selector:
+def intended_flows(
+    plan: Plan, intent: PolicyPlan, snapshot: PolicySnapshot, pod: Endpoint, direction: Direction
+) -> Selector:
     """Return the flows permitted for a database pod: `intent.allow`, DNS queries and ingress from its own node."""
-    names = {region.name: Identities(world).cluster_name(region.name) for region in plan.regions}
+    names = {region.name: Identities(snapshot).cluster_name(region.name) for region in plan.regions}
     clusters: dict[str, Selector] = {region: Equal(flows.CLUSTER, name) for region, name in names.items()}
     clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
-    implied = _own_node(world, pod) if direction is Direction.INGRESS else _dns(plan, world, pod.cluster)
+    implied = _own_node(snapshot, pod) if direction is Direction.INGRESS else _dns(plan, snapshot, pod.cluster)
     external = (
         all_of(any_of(*_external_hosts(flow)), with_protocol(Protocol.TCP), among(PORT, flow.ports))
         for flow in intent.external
@@ -218,18 +220,18 @@ def _external_hosts(flow: ExternalFlow) -> Iterator[Selector]:
         yield all_of(outside, EndsWith(flows.NAME, name[1:]) if name.startswith("*") else Equal(flows.NAME, name))
 
 
-def _own_node(world: World, pod: Endpoint) -> Selector:
-    on_node = (each for each in world.endpoints if each.kind is not EndpointKind.POD and same_node(pod, each))
+def _own_node(snapshot: PolicySnapshot, pod: Endpoint) -> Selector:
+    on_node = (each for each in snapshot.endpoints if each.kind is not EndpointKind.POD and same_node(pod, each))
     return any_of(Equal(flows.KIND, flows.HOST), among(ADDRESS, (ip for each in on_node for ip in each.addresses)))
 
 
-def _dns(plan: Plan, world: World, cluster: str) -> Selector:
+def _dns(plan: Plan, snapshot: PolicySnapshot, cluster: str) -> Selector:
     region = plan.region(cluster)
     addresses = region.dns_address, region.node_local_dns or NODE_LOCAL_DNS
-    caches = dns_caches(world, cluster, plan.dns.namespace)
+    caches = dns_caches(snapshot, cluster, plan.dns.namespace)
     on_node = region.node_local_dns or any(pod.kind is EndpointKind.HOST_POD for pod in caches.values())
     servers = any_of(
-        with_labels(dns_labels(world, cluster, plan.dns.namespace)),
+        with_labels(dns_labels(snapshot, cluster, plan.dns.namespace)),
         *(with_labels({key: value}) for key, value in caches),
         among(ADDRESS, addresses),
         Equal(flows.KIND, flows.HOST) if on_node else flows.NO_FLOWS,
@@ -240,18 +242,18 @@ def _dns(plan: Plan, world: World, cluster: str) -> Selector:
 
 
 def choose_probe_flow(
-    plan: Plan, world: World, excess: ExcessFlows, test_pod: Endpoint, vantage_points: Sequence[Endpoint]
+    plan: Plan, snapshot: PolicySnapshot, excess: ExcessFlows, test_pod: Endpoint, vantage_points: Sequence[Endpoint]
 ) -> Flow | None:
     """Return a flow of the excess between a test pod and a vantage point, or None if there is none.
 
     Args:
         plan: external hosts are contacted only on the port in `plan.egress`.
-        world: contains all these endpoints.
+        snapshot: contains all these endpoints.
         excess: the flows to confirm.
         test_pod: has the database's labels, and must be subject to the same rule as the database pod.
         vantage_points: pods, nodes and the egress host, in order of preference.
     """
-    peers, evaluator, keys = PeerClasses(plan, world), Evaluator(world), selector_keys(excess.flows)
+    peers, evaluator, keys = PeerClasses(plan, snapshot), Evaluator(snapshot), selector_keys(excess.flows)
     ingress = excess.direction is Direction.INGRESS
     for peer in (each for each in vantage_points if each is not test_pod):
         (usable,) = peers.existing([peer], keys)
@@ -272,13 +274,17 @@ def choose_probe_flow(
     return None
 
 
-def labels_to_probe(plan: Plan, world: World, excess: ExcessFlows, namespace: str) -> tuple[str, dict[str, str]] | None:
+def labels_to_probe(
+    plan: Plan, snapshot: PolicySnapshot, excess: ExcessFlows, namespace: str
+) -> tuple[str, dict[str, str]] | None:
     """Return the region and labels that make a new pod (default service account) a peer of the excess, or None."""
     keys = selector_keys(excess.flows)
     fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
     absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]
     for region in sorted((each.name for each in plan.regions), key=lambda name: name != excess.pod.cluster):
-        new_pod = all_of(with_attributes(fixed, [*fixed, *absent]), PeerClasses(plan, world).hypothetical(region, keys))
+        new_pod = all_of(
+            with_attributes(fixed, [*fixed, *absent]), PeerClasses(plan, snapshot).hypothetical(region, keys)
+        )
         if (witness := _sendable(plan, excess, new_pod)) and witness.labels():
             return region, witness.labels()
     return None

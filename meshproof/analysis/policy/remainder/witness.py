@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv6Address
 from meshproof.analysis.policy.additive import PORT_PROTOCOLS
 from meshproof.analysis.policy.calico.rules import ALL_ICMP
 from meshproof.analysis.policy.identity import SPECIAL_ENTITIES, Identities
-from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, Protocol, World
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, PolicySnapshot, Protocol
 from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.flows import (
     ADDRESS,
@@ -60,15 +60,15 @@ class PeerClasses:
 
     Args:
         plan: provides the pod and node CIDRs.
-        world: provides the existing pods and namespaces.
-        transient: addresses in use by pods that are not in `world`.
+        snapshot: provides the existing pods and namespaces.
+        transient: addresses in use by pods that are not in `snapshot`.
     """
 
-    def __init__(self, plan: Plan, world: World, transient: Iterable[IpAddress] = ()) -> None:
-        self._plan, self._world, self._cluster_name = plan, world, Identities(world).cluster_name
-        self.pods = [each for each in world.endpoints if each.kind is EndpointKind.POD]
+    def __init__(self, plan: Plan, snapshot: PolicySnapshot, transient: Iterable[IpAddress] = ()) -> None:
+        self._plan, self._snapshot, self._cluster_name = plan, snapshot, Identities(snapshot).cluster_name
+        self.pods = [each for each in snapshot.endpoints if each.kind is EndpointKind.POD]
         self._nodes = dual_stack_set(
-            {ip for each in world.endpoints if each.kind not in _KINDS for ip in each.addresses}
+            {ip for each in snapshot.endpoints if each.kind not in _KINDS for ip in each.addresses}
         )
         self._taken = dual_stack_set({*transient, *(ip for each in self.pods for ip in each.addresses)})
         self._ipv6_pods = dual_stack_set(each.ipv6_pod_cidr for each in plan.regions if each.ipv6_pod_cidr)
@@ -87,7 +87,7 @@ class PeerClasses:
         ):
             yield from (all_of(Equal(KIND, kind), within(ADDRESS, nodes), no_pod) for kind in (flows.NODE, flows.HOST))
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV6) for region in regions)
-        if self._world.engine is Engine.CILIUM:
+        if self._snapshot.engine is Engine.CILIUM:
             yield all_of(In(KIND, frozenset(SPECIAL_ENTITIES)), no_pod)
             planned = frozenset(self._cluster_name(each.name) for each in regions)
             yield all_of(_ANY_POD, Has(flows.CLUSTER), NotIn(flows.CLUSTER, planned))
@@ -105,7 +105,7 @@ class PeerClasses:
         """Match any pod that could be created in a region. Existing namespaces keep their labels."""
         tested = [key for key in keys if key.startswith(flows.NAMESPACE_LABEL)]
         groups: defaultdict[Selector, set[str]] = defaultdict(set)
-        for cluster, name in self._world.namespaces:
+        for cluster, name in self._snapshot.namespaces:
             if cluster == region:
                 groups[with_attributes(self._namespace_attributes(cluster, name), tested)].add(name)
         ipv6 = dual_stack_set([self._plan.region(region).ipv6_pod_cidr or "::/0"]) - self._taken - self._nodes
@@ -120,7 +120,9 @@ class PeerClasses:
         kind = {KIND: _KINDS.get(endpoint.kind, flows.NODE)}
         if endpoint.kind is not EndpointKind.POD:
             return kind
-        account = self._world.service_accounts.get((endpoint.cluster, endpoint.namespace, endpoint.service_account), {})
+        account = self._snapshot.service_accounts.get(
+            (endpoint.cluster, endpoint.namespace, endpoint.service_account), {}
+        )
         return {
             **kind,
             **self._namespace_attributes(endpoint.cluster, endpoint.namespace),
@@ -132,7 +134,7 @@ class PeerClasses:
         }
 
     def _namespace_attributes(self, cluster: str, name: str) -> dict[str, str]:
-        labels = self._world.namespaces.get((cluster, name), {})
+        labels = self._snapshot.namespaces.get((cluster, name), {})
         return {flows.namespace_label(key): value for key, value in labels.items()}
 
 

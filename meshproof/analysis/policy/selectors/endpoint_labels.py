@@ -4,7 +4,7 @@ Namespace labels get the prefix `pcns.` and service account labels `pcsa.`. To p
 with these prefixes and overwrites its own `projectcalico.org/` labels.
 """
 
-from meshproof.analysis.policy.model import Endpoint, EndpointKind, NetworkSet, World
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, NetworkSet, PolicySnapshot
 
 NAMESPACE = "projectcalico.org/namespace"
 ORCHESTRATOR = "projectcalico.org/orchestrator"
@@ -22,11 +22,11 @@ def is_selectable(endpoint: Endpoint) -> bool:
     return endpoint.kind is EndpointKind.POD
 
 
-def pod_labels(pod: Endpoint, world: World) -> dict[str, str]:
+def pod_labels(pod: Endpoint, snapshot: PolicySnapshot) -> dict[str, str]:
     """Return the explicit, inherited and implicit labels of a pod."""
-    labels = _namespace_labels(pod.cluster, pod.namespace, world)
+    labels = _namespace_labels(pod.cluster, pod.namespace, snapshot)
     if pod.service_account:
-        account = world.service_accounts.get((pod.cluster, pod.namespace, pod.service_account), {})
+        account = snapshot.service_accounts.get((pod.cluster, pod.namespace, pod.service_account), {})
         labels |= {f"{ACCOUNT_PREFIX}{key}": value for key, value in account.items()}
         labels[f"{ACCOUNT_PREFIX}{NAME}"] = pod.service_account
     labels |= {key: value for key, value in pod.labels.items() if not key.startswith(_INHERITED)}
@@ -36,16 +36,16 @@ def pod_labels(pod: Endpoint, world: World) -> dict[str, str]:
     return labels
 
 
-def network_set_labels(network_set: NetworkSet, world: World) -> dict[str, str]:
+def network_set_labels(network_set: NetworkSet, snapshot: PolicySnapshot) -> dict[str, str]:
     """Return the labels of a network set and its namespace. Network sets have no orchestrator label."""
     if not network_set.namespace:
         return dict(network_set.labels)
-    inherited = _namespace_labels(network_set.cluster, network_set.namespace, world)
+    inherited = _namespace_labels(network_set.cluster, network_set.namespace, snapshot)
     return inherited | dict(network_set.labels) | {NAMESPACE: network_set.namespace}
 
 
-def _namespace_labels(cluster: str, namespace: str, world: World) -> dict[str, str]:
-    labels = world.namespaces.get((cluster, namespace), {})
+def _namespace_labels(cluster: str, namespace: str, snapshot: PolicySnapshot) -> dict[str, str]:
+    labels = snapshot.namespaces.get((cluster, namespace), {})
     return {f"{NAMESPACE_PREFIX}{key}": value for key, value in labels.items()} | {
         f"{NAMESPACE_PREFIX}{NAME}": namespace
     }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from meshproof.analysis.policy.model import Endpoint, Flow, Policy, World
+from meshproof.analysis.policy.model import Endpoint, Flow, Policy, PolicySnapshot
 
 NS, CLUSTER, NS_LABELS = (
     "io.kubernetes.pod.namespace",
@@ -14,12 +14,12 @@ NS, CLUSTER, NS_LABELS = (
 )
 
 
-def allowed(world: World, flow: Flow) -> bool:
+def allowed(world: PolicySnapshot, flow: Flow) -> bool:
     allows = kubernetes_allows if world.engine.value == "kubernetes" else cilium_allows
     return allows(world, flow, "egress") and allows(world, flow, "ingress")
 
 
-def kubernetes_allows(world: World, flow: Flow, direction: str) -> bool:
+def kubernetes_allows(world: PolicySnapshot, flow: Flow, direction: str) -> bool:
     pod, peer = (flow.source, flow.target) if direction == "egress" else (flow.target, flow.source)
     if pod.kind.value != "pod" or pod is peer:
         return True
@@ -44,7 +44,14 @@ def kubernetes_directions(spec: dict[str, Any]) -> list[str]:
 
 
 def kubernetes_rule(
-    world: World, policy: Policy, rule: dict[str, Any], direction: str, flow: Flow, peer: Endpoint, *, by_address: bool
+    world: PolicySnapshot,
+    policy: Policy,
+    rule: dict[str, Any],
+    direction: str,
+    flow: Flow,
+    peer: Endpoint,
+    *,
+    by_address: bool,
 ) -> bool:
     ports = rule.get("ports") or []
     if ports and not any(kubernetes_port(port, flow) for port in ports):
@@ -67,7 +74,9 @@ def kubernetes_port(port: dict[str, Any], flow: Flow) -> bool:
     return bool(number <= flow.port <= port.get("endPort", number))
 
 
-def kubernetes_peer(world: World, policy: Policy, item: dict[str, Any], peer: Endpoint, by_address: bool) -> bool:
+def kubernetes_peer(
+    world: PolicySnapshot, policy: Policy, item: dict[str, Any], peer: Endpoint, by_address: bool
+) -> bool:
     if "ipBlock" in item:
         by_mode = peer.kind.value != "pod" and world.options.cidr_match_mode == "nodes"
         cidrs_apply = by_address or by_mode or peer.kind.value == "external"
@@ -84,7 +93,7 @@ def kubernetes_peer(world: World, policy: Policy, item: dict[str, Any], peer: En
     return peer.namespace == policy.namespace and selector_matches(item["podSelector"], peer.labels)
 
 
-def cilium_allows(world: World, flow: Flow, direction: str) -> bool:
+def cilium_allows(world: PolicySnapshot, flow: Flow, direction: str) -> bool:
     pod, peer = (flow.source, flow.target) if direction == "egress" else (flow.target, flow.source)
     if pod.kind.value != "pod" or pod is peer or world.options.enforcement_mode == "never":
         return True
@@ -117,20 +126,22 @@ def cilium_allows(world: World, flow: Flow, direction: str) -> bool:
     return matched or not default_deny
 
 
-def cilium_subject(world: World, policy: Policy, spec: dict[str, Any], pod: Endpoint) -> bool:
+def cilium_subject(world: PolicySnapshot, policy: Policy, spec: dict[str, Any], pod: Endpoint) -> bool:
     if policy.namespace and pod.namespace != policy.namespace:
         return False
     return selector_matches(spec["endpointSelector"], cilium_labels(world, pod))
 
 
-def cilium_labels(world: World, pod: Endpoint) -> dict[str, str]:
+def cilium_labels(world: PolicySnapshot, pod: Endpoint) -> dict[str, str]:
     labels = {**pod.labels, NS: pod.namespace, CLUSTER: pod.cluster}
     for key, value in world.namespaces.get((pod.cluster, pod.namespace), {}).items():
         labels[NS_LABELS + key] = value
     return labels
 
 
-def cilium_rule(world: World, policy: Policy, rule: dict[str, Any], direction: str, flow: Flow, peer: Endpoint) -> bool:
+def cilium_rule(
+    world: PolicySnapshot, policy: Policy, rule: dict[str, Any], direction: str, flow: Flow, peer: Endpoint
+) -> bool:
     prefix = "from" if direction == "ingress" else "to"
     ports = rule.get("toPorts")
     if ports and not any(cilium_port(port, flow) for item in ports for port in item["ports"]):
@@ -153,7 +164,7 @@ def cilium_rule(world: World, policy: Policy, rule: dict[str, Any], direction: s
     )
 
 
-def cilium_peer(world: World, policy: Policy, selector: dict[str, Any], peer: Endpoint) -> bool:
+def cilium_peer(world: PolicySnapshot, policy: Policy, selector: dict[str, Any], peer: Endpoint) -> bool:
     if peer.kind.value != "pod":
         return False
     keys = [*selector.get("matchLabels", {}), *(each["key"] for each in selector.get("matchExpressions", []))]

@@ -19,8 +19,8 @@ from meshproof.analysis.policy.model import (
     Flow,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
-    World,
 )
 from tests.unit.analysis.policy import reference_evaluator
 
@@ -206,10 +206,10 @@ cilium_options = st.builds(
 )
 
 
-def world_with(engine: Engine, policies: list[Policy], options: EngineOptions | None = None) -> World:
+def world_with(engine: Engine, policies: list[Policy], options: EngineOptions | None = None) -> PolicySnapshot:
     """Build a world, making the policy names unique."""
     named = tuple(replace(policy, name=f"{policy.name}{number}") for number, policy in enumerate(policies))
-    return World(engine, ENDPOINTS, named, NAMESPACES, options=options or EngineOptions())
+    return PolicySnapshot(engine, ENDPOINTS, named, NAMESPACES, options=options or EngineOptions())
 
 
 @settings(max_examples=60, deadline=None)
@@ -236,7 +236,7 @@ def test_dead_rules_decide_no_flow(policies: list[Policy]) -> None:
         assert (flow.target.cluster, decision.ingress.decider) not in dead
 
 
-def assert_agrees_with_reference(world: World) -> None:
+def assert_agrees_with_reference(world: PolicySnapshot) -> None:
     evaluator = Evaluator(world)
     for flow in FLOWS:
         actual, expected = evaluator.decide(flow).allowed, reference_evaluator.allowed(world, flow)

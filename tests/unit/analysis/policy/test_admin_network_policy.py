@@ -8,7 +8,7 @@ import pytest
 from meshproof.analysis.policy.conformance.closed_world import remainder_findings
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Flow, Protocol
-from meshproof.analysis.policy.read import world_of
+from meshproof.analysis.policy.read import snapshot_of
 from meshproof.model.facts import PolicyObject
 from meshproof.model.plan import Cni
 from meshproof.suites.policy.test_rules import test_selectors_are_satisfiable
@@ -112,7 +112,7 @@ def test_remainder(engine):
 def test_calico_release_decides_enforcement(tiers, enforced):
     objects = (document("projectcalico.org/v3", "Tier", name, defaultAction="Pass") for name in tiers)
     policies = observed(anp("Deny", SQL), banp("Deny"), *objects)
-    assert [each.path for each in world_of(policies, world.PLAN).policies] == enforced
+    assert [each.path for each in snapshot_of(policies, world.PLAN).policies] == enforced
     assert sum(
         "only Calico" in each for each in test_selectors_are_satisfiable(world.PLAN, policies).warnings
     ) == 2 - len(enforced)

@@ -7,7 +7,7 @@ from itertools import pairwise, permutations
 import pytest
 
 from meshproof.analysis.policy.decide import Evaluator
-from meshproof.analysis.policy.model import Endpoint, Engine, Flow, Protocol, World
+from meshproof.analysis.policy.model import Endpoint, Engine, Flow, PolicySnapshot, Protocol
 from meshproof.analysis.policy.port_classes import partition_ports
 from tests.unit.analysis.policy.vectors import RawVector, build_vector_world, set_vectors
 
@@ -56,12 +56,12 @@ def test_decision_is_constant_within_range() -> None:
         assert len(decisions) == 1
 
 
-def get_endpoint(world: World, name: str) -> Endpoint:
+def get_endpoint(world: PolicySnapshot, name: str) -> Endpoint:
     return next(each for each in world.endpoints if each.name == name)
 
 
 def allowed(evaluator: Evaluator, source: str, target: str, port: int, protocol: Protocol = Protocol.TCP) -> bool:
-    endpoints = get_endpoint(evaluator.world, source), get_endpoint(evaluator.world, target)
+    endpoints = get_endpoint(evaluator.snapshot, source), get_endpoint(evaluator.snapshot, target)
     return evaluator.decide(Flow(*endpoints, protocol, port)).allowed
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, Flow, PolicyKind, Protocol
-from meshproof.analysis.policy.read import world_of
+from meshproof.analysis.policy.read import snapshot_of
 from meshproof.model.facts import (
     LabelledNamespace,
     Policies,
@@ -62,7 +62,7 @@ def test_distinguishes_network_policy_by_api_group() -> None:
         namespaces=(LabelledNamespace("us-east-1", "web", (("team", "front"),)),),
         remotes=(RemoteEndpoints("us-east-1", "", "us-east-2", "federation", True),),
     )
-    world = world_of(policies, plans()[0])
+    world = snapshot_of(policies, plans()[0])
     assert world.engine is Engine.CALICO
     assert [policy.path for policy in world.policies] == ["np/web/example", "knp/web/example"]
     assert world.tiers[0].order == 10
@@ -96,8 +96,8 @@ def test_service_rule_matches_backends() -> None:
         ),
         services=(KUBERNETES, FRONT),
     )
-    evaluator = Evaluator(world_of(policies, plans()[0]))
-    front, back = evaluator.world.endpoints
+    evaluator = Evaluator(snapshot_of(policies, plans()[0]))
+    front, back = evaluator.snapshot.endpoints
     assert evaluator.decide(Flow(back, front, Protocol.TCP, 8080)).allowed
     assert not evaluator.decide(Flow(back, front, Protocol.TCP, 80)).allowed
     assert not evaluator.decide(Flow(front, back, Protocol.TCP, 8080)).allowed
@@ -107,7 +107,7 @@ def test_omits_unreferenced_services() -> None:
     policies = Policies(
         (policy_object("us-east-1", "Tier", "projectcalico.org/v3", {}),), (pod("front"),), services=(FRONT,)
     )
-    assert world_of(policies, plans()[0]).services == ()
+    assert snapshot_of(policies, plans()[0]).services == ()
 
 
 def test_cidr_group_by_name_and_label() -> None:
@@ -125,9 +125,9 @@ def test_cidr_group_by_name_and_label() -> None:
         ),
         endpoints=(pod("front"),),
     )
-    evaluator = Evaluator(world_of(policies, plans()[1]))
+    evaluator = Evaluator(snapshot_of(policies, plans()[1]))
     inside, outside = (Endpoint("o", EndpointKind.EXTERNAL, IPv4Address(each)) for each in ("203.0.113.9", "8.8.8.8"))
-    (front,) = evaluator.world.endpoints
+    (front,) = evaluator.snapshot.endpoints
     allowed = evaluator.decide(Flow(front, inside, Protocol.TCP, 443))
     assert (allowed.allowed, allowed.decider, allowed.unresolved) == (True, "not-policed", "")
     denied = evaluator.decide(Flow(front, outside, Protocol.TCP, 443))
@@ -158,7 +158,7 @@ def test_default_local_cluster_by_version_and_setting(settings: dict[str, str], 
         endpoints=(),
         settings=tuple(("us-east-1", key, value) for key, value in settings.items()),
     )
-    world = world_of(policies, plan)
+    world = snapshot_of(policies, plan)
     assert world.engine is Engine.CILIUM
     assert world.policies[0].kind is PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY
     assert world.policies[0].specs == (entry, entry)
@@ -178,7 +178,7 @@ def test_mixed_cilium_versions_use_per_cluster_defaults() -> None:
         endpoints=tuple(pod("front", region=region, address=address[region]) for region in (old, new)),
         settings=((old, "version", "1.18.3"), (new, "version", "1.19.0")),
     )
-    evaluator = Evaluator(world_of(policies, plan))
-    old_pod, new_pod = evaluator.world.endpoints
+    evaluator = Evaluator(snapshot_of(policies, plan))
+    old_pod, new_pod = evaluator.snapshot.endpoints
     assert evaluator.decide(Flow(new_pod, old_pod, Protocol.TCP, 8080)).allowed
     assert not evaluator.decide(Flow(old_pod, new_pod, Protocol.TCP, 8080)).allowed

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, SERVICE_ACCOUNT, same_node
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Protocol
-from meshproof.analysis.policy.read import ApiObject, world_from
+from meshproof.analysis.policy.read import ApiObject, snapshot_from
 from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.allowed import build_chains
 from meshproof.analysis.policy.remainder.search import choose_probe_flow, compute_remainder, labels_to_probe
@@ -118,7 +118,7 @@ def correct(dialect):
 
 def world_with(engine, *documents, pods=PODS):
     namespaces = {(EAST, "db"): {}, (EAST, "probes"): {}, (EAST, "dev"): {"stage": "dev"}}
-    return world_from(engine, [ApiObject(EAST, each) for each in documents], endpoints=pods, namespaces=namespaces)
+    return snapshot_from(engine, [ApiObject(EAST, each) for each in documents], endpoints=pods, namespaces=namespaces)
 
 
 def remainder_with(engine, *documents):
@@ -191,13 +191,13 @@ def assert_same_decision(evaluator, flow):
             flows.SOURCE_PORT: flow.source_port,
             flows.ICMP: flow.icmp_type * 256 + flow.icmp_code,
         }
-        (peer_class,) = PeerClasses(PLAN, evaluator.world).existing([peer], selector_keys(allowed))
+        (peer_class,) = PeerClasses(PLAN, evaluator.snapshot).existing([peer], selector_keys(allowed))
         packet = [flows.among(key, [value]) for key, value in numbers.items()]
         least, most = (
             solve(peer_class, *packet, flows.none_of(flows.UNRESOLVED), order, allowed) is not None
             for order in (flows.none_of(flows.TIE), flows.TIE)
         )
-        decision, context = evaluator.decide_direction(flow, direction), (direction, flow, evaluator.world.policies)
+        decision, context = evaluator.decide_direction(flow, direction), (direction, flow, evaluator.snapshot.policies)
         assert least <= decision.allowed <= most, context
         assert least == most or decision.unresolved, context
 

@@ -21,10 +21,10 @@ from meshproof.analysis.policy.model import (
     NetworkSet,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
     Service,
     Tier,
-    World,
 )
 
 _DEFAULT_CLUSTERS = ("a",)
@@ -35,7 +35,7 @@ class FlowVector:
     """A flow with its expected verdict and its expected egress and ingress deciders."""
 
     id: str
-    world: World
+    world: PolicySnapshot
     flow: Flow
     allowed: bool
     egress: str
@@ -48,7 +48,7 @@ class RawVector:
     """A dead rule or policy set vector with its unparsed fields."""
 
     id: str
-    world: World
+    world: PolicySnapshot
     fields: Mapping[str, Any]
 
 
@@ -115,13 +115,13 @@ def _raw(section: str, engine: Engine) -> Iterator[RawVector]:
             yield RawVector(each["id"], build_vector_world(each), each)
 
 
-def build_vector_world(group: Mapping[str, Any]) -> World:
+def build_vector_world(group: Mapping[str, Any]) -> PolicySnapshot:
     """Combine the `fixture` section with the policies and options of a vector or group."""
     fixture = load_vectors()["fixture"]
     options: Mapping[str, Any] = group.get("options", {})
     endpoints = tuple(_endpoint(each) for each in fixture["endpoints"])
     clusters = {endpoint.node: endpoint.cluster for endpoint in endpoints if endpoint.node}
-    return World(
+    return PolicySnapshot(
         engine=Engine(group["engine"]),
         endpoints=endpoints,
         policies=tuple(policy for entry in group["policies"] for policy in _policies(entry)),

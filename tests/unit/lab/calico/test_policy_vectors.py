@@ -4,7 +4,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, World
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, PolicySnapshot
 from meshproof.lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint, selectable_set
 from meshproof.lab.calico.policy.endpoints import inherited_labels, pod_endpoints
 from meshproof.lab.calico.policy.objects import (
@@ -40,7 +40,7 @@ def _object(name, labels, namespace=None):
     return {"metadata": {"name": name, "labels": dict(labels), **({"namespace": namespace} if namespace else {})}}
 
 
-def _cluster(world: World, cluster: str):
+def _cluster(world: PolicySnapshot, cluster: str):
     pods = [_pod(item) for item in world.endpoints if item.kind is EndpointKind.POD and item.cluster == cluster]
     namespaces = [_object(name, labels) for (owner, name), labels in world.namespaces.items() if owner == cluster]
     accounts = [
@@ -51,7 +51,7 @@ def _cluster(world: World, cluster: str):
     return pods, namespaces, accounts
 
 
-def _build_compiler(world: World, cluster: str):
+def _build_compiler(world: PolicySnapshot, cluster: str):
     local = list(pod_endpoints(*_cluster(world, cluster)))
     selectables = [item for _, item in local]
     if world.options.federation:
@@ -112,7 +112,7 @@ def _matches(match: PacketMatch, peer: IPv4Address, flow) -> bool:
     )
 
 
-def _endpoint_allows(world: World, subject: Endpoint, peer: Endpoint, flow, *, egress: bool) -> bool:
+def _endpoint_allows(world: PolicySnapshot, subject: Endpoint, peer: Endpoint, flow, *, egress: bool) -> bool:
     if subject.kind is not EndpointKind.POD:
         return True
     if peer.kind in HOSTS and peer.node == subject.node:

@@ -48,8 +48,8 @@ def test_cordons_and_restores_node(api, fleet, exception):
 
 def test_heal_uncordons_from_journal(api, fleet):
     with node_cordoned(fleet, "us-east-1", NODE):
-        remedies = journal_of(fleet).read().remedies
-    journal_of(fleet).write("unit", "a node cordoned", remedies)
+        rollbacks = journal_of(fleet).read().rollbacks
+    journal_of(fleet).write("unit", "a node cordoned", rollbacks)
     api.spec["unschedulable"] = True
     assert f"us-east-1: node {NODE} uncordoned" in journal_of(fleet).heal()
     assert "unschedulable" not in api.spec

@@ -42,10 +42,10 @@ class Deleted:
 
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch):
-    """Use a temporary state directory and register the test remedy."""
+    """Use a temporary state directory and register the test rollback."""
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "home"))
-    monkeypatch.setitem(journal.KINDS, Deleted.kind, "remedies_of_this_test:Deleted")
-    monkeypatch.setitem(sys.modules, "remedies_of_this_test", SimpleNamespace(Deleted=Deleted))
+    monkeypatch.setitem(journal.KINDS, Deleted.kind, "rollbacks_of_this_test:Deleted")
+    monkeypatch.setitem(sys.modules, "rollbacks_of_this_test", SimpleNamespace(Deleted=Deleted))
 
 
 @pytest.fixture
@@ -105,7 +105,7 @@ def test_journals_before_injection(fleet, fault_file):
     (entry,) = entries
     assert (entry.environment, entry.outage) == ("prod", "isolation of us-east-1")
     assert entry.owner == Process.of(os.getpid())
-    assert entry.remedies == (Deleted(str(fault_file)),)
+    assert entry.rollbacks == (Deleted(str(fault_file)),)
 
 
 def test_journal_is_private(outages, fleet):
@@ -117,13 +117,13 @@ def test_journal_is_private(outages, fleet):
 
 def test_restores_one_of_two_regions(fleet, fault_file, tmp_path):
     other = tmp_path / "other"
-    remedies = (Deleted(str(fault_file), EAST), Deleted(str(other), WEST), Deleted(str(tmp_path / "timer")))
-    steps = OutageSteps(remedies, lambda: (fault_file.touch(), other.touch(), ())[-1])
+    rollbacks = (Deleted(str(fault_file), EAST), Deleted(str(other), WEST), Deleted(str(tmp_path / "timer")))
+    steps = OutageSteps(rollbacks, lambda: (fault_file.touch(), other.touch(), ())[-1])
     outages = JournaledOutages(fleet, {ORDER.mode: lambda order: steps})
     outages.begin(ORDER)
     assert outages.restore_region(EAST) == (f"{fault_file} deleted",)
     assert other.exists()
-    assert journal_of(fleet).read().remedies == remedies[1:]
+    assert journal_of(fleet).read().rollbacks == rollbacks[1:]
     outages.heal()
     assert not other.exists()
     assert journal_of(fleet).read() is None
@@ -178,7 +178,7 @@ def test_does_not_heal_outage_of_live_process(outages, fleet, fault_file, other_
     assert fault_file.exists()
 
 
-def test_failed_remedy_stays_in_journal(fleet, fault_file, tmp_path):
+def test_failed_rollback_stays_in_journal(fleet, fault_file, tmp_path):
     other = tmp_path / "other"
     steps = OutageSteps(
         (Deleted(str(fault_file)), Deleted(str(other))), lambda: (fault_file.mkdir(), other.touch(), ())[-1]
@@ -187,15 +187,15 @@ def test_failed_remedy_stays_in_journal(fleet, fault_file, tmp_path):
     outages.begin(ORDER)
     with pytest.raises(OutageError, match="could not be healed"):
         outages.heal()
-    assert not other.exists()  # a failed remedy does not block the others
-    assert journal_of(fleet).read().remedies == (Deleted(str(fault_file)),)
+    assert not other.exists()  # a failed rollback does not block the others
+    assert journal_of(fleet).read().rollbacks == (Deleted(str(fault_file)),)
 
     fault_file.rmdir()
     assert outages.heal()
     assert journal_of(fleet).read() is None
 
 
-@pytest.mark.parametrize("content", ["", "{", '{"environment": "prod"', "[]", '{"remedies": [{"kind": "unheard"}]}'])
+@pytest.mark.parametrize("content", ["", "{", '{"environment": "prod"', "[]", '{"rollbacks": [{"kind": "unheard"}]}'])
 def test_corrupt_journal_blocks_heal_and_injection(outages, fleet, fault_file, content):
     journal = journal_of(fleet)
     journal.path.parent.mkdir(parents=True)

@@ -109,12 +109,12 @@ def test_restores_on_sigterm(api, fleet):
 
 def test_restores_from_abandoned_journal(api, fleet):
     with without_typha(fleet):
-        remedies = journal_of(fleet).read().remedies
-    journal_of(fleet).write("unit", "calico-typha scaled to zero", remedies)
+        rollbacks = journal_of(fleet).read().rollbacks
+    journal_of(fleet).write("unit", "calico-typha scaled to zero", rollbacks)
     api.update(f"{TYPHA}/scale", {"spec": {"replicas": 0}})
     # The abandoned outage is healed before the replica count is read again.
     with without_typha(fleet):
-        assert journal_of(fleet).read().remedies == remedies
+        assert journal_of(fleet).read().rollbacks == rollbacks
     assert api.pods == 2
 
 

@@ -20,9 +20,9 @@ from meshproof.analysis.policy.model import (
     NetworkSet,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
     Tier,
-    World,
 )
 
 NAMESPACES = {("a", "x"): {"team": "red"}, ("a", "y"): {"team": "blue"}, ("b", "x"): {"team": "red"}}
@@ -144,7 +144,7 @@ def rule_matches(rule: dict, flow: Flow, policy: Policy, federated: bool) -> boo
     ) and entity_matches(target, flow.target.address, flow.port, protocol, policy, federated)
 
 
-def reference_decision(world: World, flow: Flow, direction: str) -> tuple[bool, str]:
+def reference_decision(world: PolicySnapshot, flow: Flow, direction: str) -> tuple[bool, str]:
     pod = flow.source if direction == "egress" else flow.target
     if pod.kind is not EndpointKind.POD:
         return True, "not-policed"
@@ -233,14 +233,14 @@ scopes = st.sampled_from(
 
 
 @st.composite
-def worlds(draw: st.DrawFn) -> World:
+def worlds(draw: st.DrawFn) -> PolicySnapshot:
     policies = tuple(
         Policy(cluster, kind, f"p{number}", (draw(specs),), namespace)
         for number, (cluster, kind, namespace) in enumerate(draw(st.lists(scopes, min_size=1, max_size=4)))
     )
     options = EngineOptions(federation=draw(st.booleans()))
     accounts = {("a", "x", "robot"): {}, ("b", "x", "robot"): {}}
-    return World(Engine.CALICO, ENDPOINTS, policies, NAMESPACES, accounts, SETS, TIERS, options=options)
+    return PolicySnapshot(Engine.CALICO, ENDPOINTS, policies, NAMESPACES, accounts, SETS, TIERS, options=options)
 
 
 FLOWS = [

@@ -18,9 +18,9 @@ from meshproof.analysis.policy.model import (
     EngineOptions,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
     Tier,
-    World,
 )
 from meshproof.analysis.policy.selectors.label_index import bit_positions
 from tests.unit.analysis.policy.vectors import dead_rule_vectors
@@ -48,11 +48,11 @@ def gnp(name: str, **spec) -> Policy:
 
 
 def find_dead(*policies: Policy, with_pods: bool = True, **fields) -> dict[str, DeadRule]:
-    world = World(Engine.CALICO, PODS if with_pods else (), policies, namespaces={("a", "db"): {}}, **fields)
+    world = PolicySnapshot(Engine.CALICO, PODS if with_pods else (), policies, namespaces={("a", "db"): {}}, **fields)
     return {dead.rule: dead for dead in find_dead_calico_rules(world)}
 
 
-def selected_pod_names(world: World) -> Iterator[str]:
+def selected_pod_names(world: PolicySnapshot) -> Iterator[str]:
     """Yield the names of the pods that any policy selects."""
     engine = CalicoEngine(world)
     for cluster in policy_clusters(world):

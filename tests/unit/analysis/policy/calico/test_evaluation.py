@@ -17,9 +17,9 @@ from meshproof.analysis.policy.model import (
     Flow,
     Policy,
     PolicyKind,
+    PolicySnapshot,
     Protocol,
     Tier,
-    World,
 )
 from tests.unit.analysis.policy.vectors import flow_vectors
 
@@ -27,8 +27,8 @@ CLIENT = Endpoint("client", EndpointKind.POD, IPv4Address("10.0.0.1"), "a", "web
 SERVER = Endpoint("server", EndpointKind.POD, IPv4Address("10.0.0.2"), "a", "db", "n2", labels={"app": "server"})
 
 
-def world(*policies: Policy, **fields) -> World:
-    return World(
+def world(*policies: Policy, **fields) -> PolicySnapshot:
+    return PolicySnapshot(
         Engine.CALICO,
         (CLIENT, SERVER),
         policies,
@@ -41,7 +41,7 @@ def gnp(name: str, **spec) -> Policy:
     return Policy("a", PolicyKind.GLOBAL_NETWORK_POLICY, name, (spec,))
 
 
-def ingress(world: World, port: int = 80, protocol: Protocol = Protocol.TCP, **flow) -> DirectionDecision:
+def ingress(world: PolicySnapshot, port: int = 80, protocol: Protocol = Protocol.TCP, **flow) -> DirectionDecision:
     return CalicoEngine(world).decide_direction(Flow(CLIENT, SERVER, protocol, port, **flow), Direction.INGRESS)
 
 

@@ -6,7 +6,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from meshproof.analysis.policy.read import world_of
+from meshproof.analysis.policy.read import snapshot_of
 from meshproof.lab.cilium.policy.seed import isolation_policy
 from meshproof.model.facts import Admission, Gap, PolicyObject
 from meshproof.model.layer import Layer
@@ -360,7 +360,7 @@ def test_coverage_ignores_enforcement_mode():
     first = AZURE.regions[0].name
     facts = replace(cilium(), settings=((first, "enable-policy", "never"),))
     assert outcome(test_every_cluster_has_its_policy, facts, AZURE.plan) is Outcome.MET
-    world = world_of(facts, AZURE.plan)
+    world = snapshot_of(facts, AZURE.plan)
     assert [world.options_of(region.name).enforcement_mode for region in AZURE.regions[:2]] == ["never", "default"]
 
 
