@@ -356,9 +356,8 @@ def _delays(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Findin
     budget = plan.budgets.rtt.total_seconds() * 1e6
     for port in sorted({each.port for each, _ in timed}):
         rtts = [(each.pair, rtt) for each, rtt in timed if each.port == port]
-        for place in localize_connections(
-            count_cells((pair, rtt > min(budget, limits[pair.regions]), 1) for pair, rtt in rtts)
-        ):
+        # From client to server: most nodes have no database pod, so an undirected link would be a single connection.
+        for place in localize(count_cells((pair, rtt > min(budget, limits[pair.regions]), 1) for pair, rtt in rtts)):
             # Only a repeated delay counts: one connection may meet a passing queue.
             if place.failures > 1:
                 slowest = max(rtt for pair, rtt in rtts if pair in place.pairs) / 1000

@@ -423,7 +423,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-POD-022",
         steps=(TunRelay(b, f"iif {tunnel} ipproto tcp dport {sql}", delay=timedelta(milliseconds=15)),),
         database=True,
-        place=_name(b),
+        place=f"any node -> {_name(b)}",
     )
 
 

@@ -285,6 +285,14 @@ def test_delay_to_one_database_pod():
     assert result(test_database_ports_carry_full_size_segments(PLAN, facts)) == (VIOLATED, [f"any node -> {Y[1]}"])
 
 
+def test_delay_to_the_only_database_pod_of_a_region():
+    servers = {pair.target[0]: pair.target for pair in PAIRS} | {Y[0]: Y}
+    sql = database_ports(lambda p: p.target == Y, rtt_us=16000).exchanges
+    http = (replace(each, port=8080) for each in database_ports(lambda p: False).exchanges)
+    facts = DatabasePorts(tuple(each for each in (*sql, *http) if each.pair.target in servers.values()))
+    assert result(test_database_ports_carry_full_size_segments(PLAN, facts)) == (VIOLATED, [f"any node -> {Y[1]}"])
+
+
 @pytest.mark.parametrize(("acked", "outcome"), [(265, INCONCLUSIVE), (9800, MET)])
 def test_server_that_closes_before_a_full_size_segment_proves_nothing(acked, outcome):
     verdict = test_database_ports_carry_full_size_segments(
