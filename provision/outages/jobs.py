@@ -78,7 +78,7 @@ def is_running(pod: KubeObject) -> bool:
 
 
 def wait_for_pods(
-    api: Cluster, namespace: str, name: str, count: int, *, rollback: str, image_key: str = "probes.image"
+    api: Cluster, namespace: str, name: str, count: int, *, remedy: str, image_key: str = "probes.image"
 ) -> list[KubeObject]:
     """Return the pods once `count` of them run. `image_key` is the key that sets their image.
 
@@ -101,7 +101,7 @@ def wait_for_pods(
             f"{running} of {count} pods of {name} started, so the outage was not injected",
             where=f"{api.region}: namespace {namespace}",
             observed="; ".join(sorted(reasons)) or f"pods were not created; see kubectl -n {namespace} events",
-            remedy="" if any(map(pull_failure, pods)) else rollback,
+            remedy="" if any(map(pull_failure, pods)) else remedy,
         )
     return pods
 
