@@ -94,5 +94,5 @@ def test_policy_model_finds_dns_pods_by_their_service(namespace, port, found):
     pod = model.Endpoint("dns", model.EndpointKind.POD, address("10.0.0.1"), "r1", namespace, labels={"app": "coredns"})
     backends = ((pod.address, model.Protocol.UDP, port),)
     service = model.Service("r1", namespace, "coredns", backends, {"kubernetes.io/cluster-service": "true"}, pod.labels)
-    world = model.World(model.Engine.CALICO, (pod,), (), services=(service,))
+    world = model.PolicySnapshot(model.Engine.CALICO, (pod,), (), services=(service,))
     assert dns_pods(world, "kube-system") == ({"r1": pod} if found else {})

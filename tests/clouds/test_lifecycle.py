@@ -13,7 +13,7 @@ from meshproof.provision.cloud.clients import query_cloud
 from meshproof.provision.errors import ProvisionError
 from tests.clouds.arm_double import GROUP, PUBLIC_IP, VM
 from tests.clouds.double import AZ_HOME, ApiFault
-from tests.unit.analysis.underlay.cloud_world import snapshot_of, verdicts
+from tests.unit.analysis.underlay.cloud_world import verdicts, world_of
 
 aws_only = pytest.mark.parametrize("cloud", ["aws"])
 LONG_AGO = "2001-01-01T00:00:00Z"
@@ -56,7 +56,7 @@ def test_provisioned_vpcs_conform_despite_unrelated_vpc_with_same_cidr(site, clo
     site.provision("up")
     plan = site.pipeline.plan
     networks = query_cloud(cloud, plan.regions, provisioned=plan.name)
-    judged = verdicts(replace(snapshot_of(TOPOLOGIES[plan.profile]("demo")), plan=plan, networks=networks))
+    judged = verdicts(replace(world_of(TOPOLOGIES[plan.profile]("demo")), plan=plan, networks=networks))
     if cloud == "aws":  # without federation, no node connects to a remote API server
         assert judged.pop("NET-UNDR-011").outcome is Outcome.NOT_APPLICABLE
     assert {name: verdict for name, verdict in judged.items() if verdict.outcome is not Outcome.MET} == {}

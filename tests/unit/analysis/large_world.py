@@ -33,7 +33,7 @@ from meshproof.storage.serialization import from_json, to_json
 from tests.topologies import SAMPLES
 from tests.unit.analysis import cilium_world, world
 from tests.unit.analysis.dns.dns_world import perfect_dns
-from tests.unit.analysis.underlay.cloud_world import snapshot_of
+from tests.unit.analysis.underlay.cloud_world import world_of
 
 RECORDINGS = Path(__file__).parents[2] / "recordings"
 POLICY_FAMILIES = ("policies", "enforcement")
@@ -94,7 +94,7 @@ class LargeMesh:
 
     def families(self) -> dict[str, Any]:
         """Return the facts by family."""
-        matrix, cloud = self.reachability(), snapshot_of(self.lab)
+        matrix, cloud = self.reachability(), world_of(self.lab)
         families = self.calico_families(matrix) if self.calico else self.cilium_families(matrix)
         nodes = (cloud.inventory if self.calico else families["inventory"]).nodes
         inventory = replace(families["inventory"], nodes=nodes)

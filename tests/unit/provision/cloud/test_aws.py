@@ -20,7 +20,7 @@ from meshproof.provision.environment.sections.provider import AttachSettings
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.providers.attach import AttachProvider
 from tests.topologies import aws_calico
-from tests.unit.analysis.underlay.cloud_world import snapshot_of, verdicts, violated
+from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 LAB = aws_calico("demo", regions=2, nodes=2)
 NAMES = [region.name for region in LAB.regions]
@@ -112,7 +112,7 @@ def _make_region(ec2, region, other, vpc, peering):
 
 
 def world_with(networks):
-    return replace(snapshot_of(LAB), networks=networks)
+    return replace(world_of(LAB), networks=networks)
 
 
 def test_healthy_mesh_is_met(mesh):

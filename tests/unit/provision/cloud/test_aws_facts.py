@@ -14,7 +14,7 @@ from meshproof.provision.environment.file import read_cloud_file
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.provider import AttachSettings
 from tests.topologies import aws_calico
-from tests.unit.analysis.underlay.cloud_world import snapshot_of, verdicts, violated
+from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 LAB = aws_calico("demo", regions=2, nodes=2)
 EAST, WEST = LAB.regions
@@ -152,7 +152,7 @@ def load_world(run_cli, tmp_path):
         assert (code, err) == (0, "")
         path = tmp_path / "cloud.json"
         path.write_text(out)
-        return replace(snapshot_of(LAB), networks=read_cloud_file(path, [region.name for region in LAB.regions]))
+        return replace(world_of(LAB), networks=read_cloud_file(path, [region.name for region in LAB.regions]))
 
     return load
 

@@ -19,7 +19,7 @@ from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.providers.attach import AttachProvider
 from tests.topologies import azure_cilium, vary
-from tests.unit.analysis.underlay.cloud_world import snapshot_of, verdicts, violated
+from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 LAB = azure_cilium("demo")
 EAST, WEST, NORTH = NAMES = [region.name for region in LAB.regions]
@@ -206,7 +206,7 @@ def load_world(az, resources):
     def load():
         for kind, items in resources.items():
             (az / kind).write_text(json.dumps(items))
-        return replace(snapshot_of(LAB), networks=AttachProvider().networks(FLEET))
+        return replace(world_of(LAB), networks=AttachProvider().networks(FLEET))
 
     return load
 

@@ -14,7 +14,7 @@ from meshproof.provision.environment.file import read_cloud_file
 from meshproof.storage.files import read_bytes
 from meshproof.storage.serialization import from_json
 from tests.topologies import aws_calico
-from tests.unit.analysis.underlay.cloud_world import snapshot_of, verdicts, violated
+from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 ROOT = Path(__file__).parents[4]
 SAMPLE = ROOT / "docs/guides/cloud-sample.yaml"
@@ -22,7 +22,7 @@ REGIONS = ("us-east-1", "us-east-2")
 
 
 def load_world(path):
-    return replace(snapshot_of(aws_calico("demo", regions=2, nodes=2)), networks=read_cloud_file(path, REGIONS))
+    return replace(world_of(aws_calico("demo", regions=2, nodes=2)), networks=read_cloud_file(path, REGIONS))
 
 
 def test_sample_is_met():
