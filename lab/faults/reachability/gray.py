@@ -31,6 +31,7 @@ from meshproof.lab.faults.steps.tunnel import TunRelay, tunnel_of
 from meshproof.lab.topology import LabNode, LabTopology
 from meshproof.model.formatting import qualify_name
 from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni
 
 _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
 _RANDOM_LOSS = (
@@ -204,17 +205,13 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
 def _shaping(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions
     worker, control_plane = first.nodes[1], third.nodes[0]
-    for name, location, device, rate, place in (
-        ("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{_name(worker)} -> any node"),
-        # Above the budget: only the comparison with its peers finds it.
-        (
-            "downlink-shaped",
-            router_location(third),
-            control_plane.alias,
-            "20mbit",
-            f"any node -> {_name(control_plane)}",
-        ),
-    ):
+    limits = [("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{_name(worker)} -> any node")]
+    # This one is above the budget, so only the comparison with its peers finds it. They must exceed 140 Mbit/s, and
+    # the relay that stands in for a missing IP-in-IP module carries about 50.
+    if lab.cni is not Cni.CALICO_BGP:
+        place = f"any node -> {_name(control_plane)}"
+        limits.append(("downlink-shaped", router_location(third), control_plane.alias, "20mbit", place))
+    for name, location, device, rate, place in limits:
         yield Fault(
             name=name,
             summary=f"{place} is limited to {rate.removesuffix('mbit')} Mbit/s",
