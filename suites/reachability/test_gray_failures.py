@@ -351,7 +351,8 @@ def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]
 
 def _delays(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Compare the lowest RTT of each connection with those to the other pods and ports between the same regions."""
-    timed = [(each, each.attempts[0].rtt_us) for each in exchanges if each.attempts[0].sent]
+    remote = (each for each in exchanges if each.pair.source != each.pair.target)  # the others cross no link
+    timed = [(each, each.attempts[0].rtt_us) for each in remote if each.attempts[0].sent]
     limits = rtt_limits(plan.budgets, (RttSample(each.pair, (rtt,)) for each, rtt in timed))
     budget = plan.budgets.rtt.total_seconds() * 1e6
     for port in sorted({each.port for each, _ in timed}):

@@ -19,6 +19,7 @@ from meshproof.model.facts import (
     IdleConnections,
     IdleSample,
     LossSample,
+    NodePair,
     PacketLoss,
     PathPerformance,
     PayloadAttempt,
@@ -286,11 +287,16 @@ def test_delay_to_one_database_pod():
 
 
 def test_delay_to_the_only_database_pod_of_a_region():
-    servers = {pair.target[0]: pair.target for pair in PAIRS} | {Y[0]: Y}
-    sql = database_ports(lambda p: p.target == Y, rtt_us=16000).exchanges
-    http = (replace(each, port=8080) for each in database_ports(lambda p: False).exchanges)
-    facts = DatabasePorts(tuple(each for each in (*sql, *http) if each.pair.target in servers.values()))
-    assert result(test_database_ports_carry_full_size_segments(PLAN, facts)) == (VIOLATED, [f"any node -> {Y[1]}"])
+    nodes = [(region, f"{region}-n{number}") for region in sorted({p.source[0] for p in PAIRS}) for number in (1, 2)]
+    attempt, slow = PayloadAttempt("answered", 64, 0, 9800, 3000, mss=1398), nodes[-1]
+    exchanges = (
+        PayloadExchange(NodePair(client, server), server[1], port, (replace(attempt, rtt_us=rtt),))
+        for client in nodes
+        for server in nodes[1::2]
+        for port, rtt in ((8080, 400), (26257, 16000 if server == slow != client else 400))
+    )
+    verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts(tuple(exchanges)))
+    assert result(verdict) == (VIOLATED, [f"any node -> {slow[1]}"])
 
 
 @pytest.mark.parametrize(("acked", "outcome"), [(265, INCONCLUSIVE), (9800, MET)])
