@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import socket
 import struct
 import time
 from typing import Any
@@ -16,6 +17,7 @@ def authenticate(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Run `attempt_login` for each of `targets`, with `timeout`; return {"targets": [result, ...]}.
 
     Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
+    If the server accepts a connection and then stalls, they start again, once, so that the controls enclose them all.
     """
     import threading  # slow to import and rarely needed
 
@@ -24,13 +26,16 @@ def authenticate(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     for index, target in enumerate(operation["targets"]):
         by_port.setdefault((target["address"], target["port"]), []).append(index)
 
-    def attempt_port(indexes: list[int]) -> None:
+    def attempt_port(indexes: list[int], may_restart: bool = True) -> None:
         timed_out = False
         for index in indexes:
             if timed_out:
                 results[index] = {"outcome": DROPPED, "detail": "skipped: an earlier attempt timed out"}
                 continue
             results[index] = attempt_login(operation["targets"][index], operation["timeout"], deadline)
+            if results[index].get("stalled") and may_restart:
+                attempt_port(indexes, may_restart=False)
+                return
             timed_out = results[index]["outcome"] == DROPPED
 
     threads = [threading.Thread(target=attempt_port, args=(indexes,)) for indexes in by_port.values()]
@@ -49,7 +54,7 @@ def attempt_login(target: dict[str, Any], timeout: float, deadline: float) -> di
 
     Returns:
         The keys of `handshake` except `certificate`, those of `log_in`, and where they apply `declined` (the reply to
-        SSLRequest, unless "S") and `verify_error` (why the server's certificate is not trusted).
+        SSLRequest, unless "S"), `verify_error` (why the server's certificate is not trusted) and `stalled`.
     """
     import base64
     import ssl
@@ -86,6 +91,8 @@ def attempt_login(target: dict[str, Any], timeout: float, deadline: float) -> di
         result["alert" if "ALERT" in message else "detail"] = message
     except EOFError:
         result["closed"] = True
+    except socket.timeout:
+        result.update(stalled=True, closed=False, detail="timed out")
     except OSError as error:
         result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
         result["detail"] = str(error)

@@ -2,6 +2,7 @@
 
 import json
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -212,6 +213,15 @@ def test_clock_offset_uses_fastest_sample(monkeypatch, ahead, delays, offset):
     monkeypatch.setattr(observation, "time", clock)
     measured = observation.clock_offset(clock, timedelta(seconds=0.25))
     assert measured == (None if offset is None else pytest.approx(offset, abs=0.002))
+
+
+@pytest.mark.parametrize(("running", "found"), [({"db-0"}, ["db-0.east"]), ((), [])])
+def test_running_member_that_misses_one_connection_is_queried_again(monkeypatch, running, found):
+    monkeypatch.setattr(observation, "clock_offset", lambda *_: 0.0)
+    member, session = Mock(), Mock(**{"query.return_value": [("10.0.0.1", "17")]})
+    member.name = "db-0"
+    database = Mock(members=[member], **{"session.side_effect": [DatabaseError("timeout"), session]})
+    assert list(observation._query_servers(database, {"db-0": "db-0.east"}, running)) == found
 
 
 def test_follows_a_replaced_pod(responses):
