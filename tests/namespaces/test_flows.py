@@ -6,6 +6,7 @@ import pytest
 
 SETUP = """
 import json
+import socket
 from meshproof.probes.agent.flows import flow_loss
 from meshproof.probes.agent.listeners import Listeners
 
@@ -22,6 +23,9 @@ for name, local, remote in (("a", 1, 2), ("b", 2, 1)):
     ])
 with netns.inside("b"):
     sink = Listeners({"name": "sink", "lifetime": 60, "identity": "b", "address": "198.51.100.2", "sink": [9000]})
+# A new link can drop the first ARP request, which is repeated only after a second: longer than a flow's timeout.
+with netns.inside("a"):
+    socket.create_connection(("198.51.100.2", 9000), timeout=30).close()
 
 def measure(**operation):
     with netns.inside("a"):
@@ -46,7 +50,7 @@ measure(flows=10, segments=7, timeout=30)
 @pytest.mark.parametrize("dropping", ["b", "a"], ids=["forward", "return"])
 def test_flows_stay_on_a_dead_path(contained, dropping):
     result = json.loads(contained(SETUP + DEAD_PATH % dropping))
-    assert len(result["stuck"]) > max(1, result["delayed"]) or not result["held"]
+    assert len(result["stuck"]) > max(1, result["delayed"]) or not result["held"], result
     assert result["delivered"] + len(result["stuck"]) == 80
 
 
