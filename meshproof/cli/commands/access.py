@@ -5,7 +5,7 @@ These commands set up the verifier, and so need more permissions than it has.
 
 import re
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from http import HTTPStatus
@@ -17,6 +17,7 @@ import yaml
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.section import adapter
 from meshproof.model.tier import Tier
@@ -104,6 +105,8 @@ def rbac(
         fleet = allow_disruption(fleet, fleet.plan.name)
     choices = f"one of {', '.join(each.region for each in fleet.clusters)}"
     handles = [each for each in cluster_handles(environment, kubeconfig_path) if region in (None, each.region)]
+    if kubeconfig_path:
+        _require_distinct_contexts(handles)
     if not handles:
         raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
 
@@ -133,9 +136,32 @@ def rbac(
                     expected="Kubernetes 1.30 or later",
                     remedy="pass --no-admission-policy",
                 )
+            if not no_namespace:
+                _require_own_namespace(cluster, fleet.probe_namespace)
             agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
             deleted = manifest.apply(cluster, fleet.probe_namespace, applied := objects(handle.region, agents))
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
+
+
+def _require_distinct_contexts(handles: Sequence[ClusterHandle]) -> None:
+    """Regions with their own kubeconfigs may use one context name. In a single file, it names only one cluster."""
+    if len({each.context for each in handles}) < len(handles):
+        raise ProvisionError(
+            "several regions have the same context name, so one kubeconfig cannot serve them",
+            observed=", ".join(f"{each.context} in {each.region}" for each in handles),
+            remedy="run `kubectl config rename-context`, and update the context keys of the regions",
+        )
+
+
+def _require_own_namespace(cluster: Cluster, name: str) -> None:
+    """A stricter Pod Security level would keep other workloads from restarting, and a weaker one would exempt them."""
+    pods = cluster.items(f"/api/v1/namespaces/{name}/pods", labelSelector=f"!{OWNED}")
+    if pods and OWNED not in (cluster.get(f"/api/v1/namespaces/{name}")["metadata"].get("labels") or {}):
+        raise ProvisionError(
+            f"namespace {name} has other pods, and the manifest would set their Pod Security level",
+            where=cluster.region,
+            remedy="set probes.namespace to a namespace for meshproof alone, or pass --no-namespace",
+        )
 
 
 def _warning(tier: Tier, *, restricted: bool) -> Iterator[str]:
@@ -171,7 +197,8 @@ def kubeconfig(file: Path, output: Path, duration: timedelta, kubeconfig_path: P
         raise ProvisionError(f"{output} was not written by this command", remedy="name another file with --output")
     environment = load_environment(file, kubeconfigs=False)
     clusters, users, contexts, expiries = [], [], [], []
-    for handle in cluster_handles(environment, kubeconfig_path):
+    _require_distinct_contexts(handles := cluster_handles(environment, kubeconfig_path))
+    for handle in handles:
         with administrator(handle) as cluster:
             token = _request_token(cluster, environment.probes.namespace, duration)
             source = read_kubeconfig(handle.kubeconfig).cluster(handle.context)

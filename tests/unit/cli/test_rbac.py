@@ -1,7 +1,9 @@
 """`meshproof rbac` grants what the environment file needs, and nothing else."""
 
 from collections import namedtuple
+from contextlib import nullcontext
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -171,3 +173,30 @@ def test_a_key_raises_the_default_tier_but_not_a_declared_one(tmp_path, key):
     file.write_text(yaml.safe_dump(data | {"tier": "probes"}))
     with pytest.raises(ProvisionError, match="is above the tier probes"):
         load_environment(file, kubeconfigs=False)
+
+
+@pytest.mark.parametrize("command", [["kubeconfig"], ["rbac", "--apply", "--kubeconfig=admin"]], ids=str)
+def test_one_kubeconfig_needs_distinct_context_names(tmp_path, monkeypatch, capsys, command):
+    data = yaml.safe_load((ROOT / "examples/environments/minimal.yaml").read_text())
+    data["regions"] = [each | {"kubeconfig": each["name"], "context": "default"} for each in data["regions"]]
+    (tmp_path / "env.yaml").write_text(yaml.safe_dump(data))
+    monkeypatch.chdir(tmp_path)
+    assert main([*command, "env.yaml"]) == 4
+    assert "rename-context" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("pods", "labels", "options", "code"),
+    [
+        ([{}], {}, [], 4),
+        ([], {}, [], 0),
+        ([{}], {"meshproof/owned": "false"}, [], 0),
+        ([{}], {}, ["--no-namespace"], 0),
+    ],
+)
+def test_apply_keeps_the_pod_security_level_of_other_workloads(monkeypatch, pods, labels, options, code):
+    cluster = Mock(region="east", items=lambda path, **_: pods if path.endswith("/meshproof/pods") else [])
+    cluster.get.return_value = {"metadata": {"labels": labels}}
+    monkeypatch.setattr("meshproof.cli.commands.access.connected", lambda _: nullcontext(cluster))
+    assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), "--apply", *options]) == code
+    assert cluster.patch.called is (code == 0)
