@@ -57,6 +57,21 @@ validations:
       size(variables.allowedCapabilities) > 0 || variables.containers.all(c,
       c.?securityContext.?allowPrivilegeEscalation.orValue(true) == false &&
       c.?securityContext.?runAsNonRoot.orValue(variables.pods[0].spec.?securityContext.?runAsNonRoot.orValue(false)))
+  # Your own namespaces, in which client pods and look-alikes run, may have no Pod Security level.
+  - message: the pod must keep the default seccomp, AppArmor and SELinux confinement at this tier
+    expression: >-
+      size(variables.allowedCapabilities) > 0 || variables.pods.all(p, variables.containers.all(c,
+      c.?securityContext.?seccompProfile.?type.orValue(p.spec.?securityContext.?seccompProfile.?type.orValue(''))
+      == 'RuntimeDefault' &&
+      c.?securityContext.?appArmorProfile.?type.orValue('') != 'Unconfined' &&
+      c.?securityContext.?seLinuxOptions.?type.orValue('') == '') &&
+      p.spec.?securityContext.?appArmorProfile.?type.orValue('') != 'Unconfined' &&
+      p.spec.?securityContext.?seLinuxOptions.?type.orValue('') == '')
+  # The kubelet sends their requests from the host network.
+  - message: the container may not have health probes or lifecycle hooks at this tier
+    expression: >-
+      size(variables.allowedCapabilities) > 0 || variables.containers.all(c,
+      !has(c.livenessProbe) && !has(c.readinessProbe) && !has(c.startupProbe) && !has(c.lifecycle))
   - message: the pod may not use a system PriorityClass
     expression: >-
       variables.pods.all(p, !p.spec.?priorityClassName.orValue('').startsWith('system-') ||

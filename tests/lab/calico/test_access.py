@@ -171,6 +171,14 @@ def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, adm
     assert "only in probe pods" in refusal(cluster.exec, "default", "demo-2-1", ["true"])
     assert "as root" in submit(cluster, changed(client, "spec.securityContext", {}))
     assert "host's" in submit(cluster, changed(changed(client, "spec.securityContext", {}), "spec.hostNetwork", True))
+    for context in ("spec.securityContext", CONTEXT):
+        for key, kind in {
+            "seccompProfile": "Unconfined",
+            "appArmorProfile": "Unconfined",
+            "seLinuxOptions": "spc_t",
+        }.items():
+            assert "confinement" in submit(cluster, changed(client, f"{context}.{key}", {"type": kind})), (context, key)
+    assert "hooks" in submit(cluster, changed(client, f"{CONTAINER}.readinessProbe", {"tcpSocket": {"port": 80}}))
     spec = pods[0][1]["spec"] | {"nodeName": "", "nodeSelector": {"nowhere": "true"}}
     admins[EAST].create(PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "other"}, "spec": spec})
     labels = {"metadata": {"labels": {"meshproof/owned": "true"}}}
