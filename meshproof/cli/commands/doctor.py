@@ -31,7 +31,7 @@ from meshproof.provision.extras import extras_for, has_extra, missing_extra
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.providers.attach import AttachProvider
 from meshproof.reporting.aggregation import RequirementResult
-from meshproof.reporting.gate import EXCLUSIONS_LINE, Gate
+from meshproof.reporting.gate import Gate
 
 _HEADINGS = {
     "tested": "Would be tested",
@@ -123,8 +123,9 @@ def _check_file(environment: Environment, gate: Gate) -> Iterator[Diagnostic]:
     for extra in extras_for(environment):
         if not has_extra(extra):
             yield Diagnostic("warning", str(missing_extra(extra)))
-    if gate.unneeded_exclusions:
-        yield Diagnostic("warning", EXCLUSIONS_LINE.format(format_list(gate.unneeded_exclusions)))
+    if gate.unneeded_exclusions:  # only a run shows whether they are met
+        ids = format_list(gate.unneeded_exclusions)
+        yield Diagnostic("warning", f"a run would test {ids}; keep in scope.exclude only what it finds inconclusive")
     for waiver in gate.expired:
         yield Diagnostic("error", f"the waiver of {waiver.requirement} expired on {waiver.expiry}; renew or remove it")
 
