@@ -6,7 +6,7 @@ import socket
 import struct
 from typing import Any
 
-RECORD_TYPES = {"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "SRV": 33}
+RECORD_TYPES = {"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "AAAA": 28, "SRV": 33}
 RECORD_TYPE_NAMES = {number: name for name, number in RECORD_TYPES.items()}
 OPT, EDNS_PAYLOAD_SIZE = 41, 1232
 DNS_IN = 1
@@ -63,6 +63,8 @@ def record_value(data: bytes, offset: int, record_type: int) -> str:
     """Format RDATA as in a zone file; for SOA, only MNAME."""
     if record_type == RECORD_TYPES["A"]:
         return socket.inet_ntoa(data[offset : offset + 4])
+    if record_type == RECORD_TYPES["AAAA"]:
+        return socket.inet_ntop(socket.AF_INET6, struct.unpack_from("16s", data, offset)[0])
     if record_type == RECORD_TYPES["SRV"]:
         priority, weight, port = struct.unpack_from("!HHH", data, offset)
         return "%d %d %d %s" % (priority, weight, port, read_name(data, offset + 6)[0])

@@ -164,3 +164,14 @@ def test_resolves_through_libc(pod):
     assert missing["addresses"] == []
     assert missing["error"]
     assert isinstance(run.operations[0]["configuration"], str)
+
+
+def test_parses_ipv6_addresses(pod):
+    def answer(query):
+        reply = dns.message.make_response(query)
+        reply.answer.append(dns.rrset.from_text(f"{SERVICE}.", 5, "IN", query.question[0].rdtype, "2001:db8::1"))
+        return reply
+
+    with serving(answer) as port:
+        (response,) = send_queries(pod, ["127.0.0.1", port, SERVICE, "AAAA", "udp"])
+    assert response["answers"] == [[SERVICE, "AAAA", 5, "2001:db8::1"]]
