@@ -14,6 +14,7 @@ from meshproof.model.plan import Encapsulation, Plan
 from meshproof.model.verdict import Outcome
 
 _ANSWERS = (ProbeOutcome.OPEN, ProbeOutcome.REFUSED)
+_FAILURES = (ProbeOutcome.REFUSED, ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED)
 
 
 class FlowLayer(Enum):
@@ -25,6 +26,7 @@ class FlowLayer(Enum):
     TUNNEL = "tunnel"
     PATH = "route or tunnel"
     FILTER = "packet filter"
+    POLICY_OR_FILTER = "policy rule or packet filter"
     LISTENER = "listener"
     SERVICE = "Service"
     LATENCY = "latency"
@@ -57,21 +59,30 @@ class FlowEvaluator:
         for region in self._plan.source_regions(flow):
             gaps = (gap.error for gap in self._flows.gaps if gap.region == region and gap.concerns(flow.name))
             results = [FlowVerdict(flow, region, Outcome.INCONCLUSIVE, error) for error in gaps]
-            for attempt in self._flows.attempts:
+            connections: dict[tuple[int, int | None], set[Outcome]] = {}
+            for attempt in sorted(self._flows.attempts, key=self._rtt, reverse=True):
                 if (attempt.flow, self._flows.participants[attempt.source].region) == (flow.name, region):
-                    outcome, text, layer = self._evaluate(flow, attempt)
                     # A closed Service needs controls only for its backends, where policy applies.
-                    if not (flow.closed and attempt.frontend) or outcome is Outcome.VIOLATED:
-                        text = f"{f'{layer.value}: ' if layer else ''}{text} [{self._ends(flow, attempt)}]"
-                        results.append(FlowVerdict(flow, region, outcome, text, layer))
+                    frontend = self._trials[attempt.trial] if attempt.frontend and attempt.trial is not None else None
+                    if flow.closed and frontend and frontend.trial.outcome in _FAILURES:
+                        continue
+                    outcome, text, layer = self._evaluate(flow, attempt)
+                    text = f"{f'{layer.value}: ' if layer else ''}{text} [{self._ends(flow, attempt)}]"
+                    results.append(FlowVerdict(flow, region, outcome, text, layer))
+                    connections.setdefault((attempt.source, attempt.trial), set()).add(outcome)
             worst = min(
                 results,
                 key=lambda each: (-each.outcome.rank, [*FlowLayer, None].index(each.layer)),
                 default=FlowVerdict(flow, region, Outcome.INCONCLUSIVE, "it was not probed"),
             )
-            alike = sum(each.outcome is worst.outcome for each in results)
-            share = f" ({alike} of {len(results)} connections)" if len(results) > 1 else ""
-            yield replace(worst, observed=worst.observed + share)
+            alike = sum(worst.outcome in each for each in connections.values())
+            share = f" ({alike} of {len(connections)} connections)" if alike and len(connections) > 1 else ""
+            unprobed = [text for name, home, text in self._flows.unprobed if (name, home) == (flow.name, region)]
+            limits = ", ".join(unprobed + ["IPv6"] * self._plan.dual_stack)
+            yield replace(worst, observed=worst.observed + share + (limits and f"; not probed: {limits}"))
+
+    def _rtt(self, attempt: FlowAttempt) -> float:
+        return 0 if attempt.trial is None else self._flows.trials[attempt.trial].rtt or 0
 
     def _ends(self, flow: DeclaredFlow, attempt: FlowAttempt) -> str:
         source = self._flows.participants[attempt.source]
@@ -86,7 +97,8 @@ class FlowEvaluator:
 
     def _evaluate(self, flow: DeclaredFlow, attempt: FlowAttempt) -> _Result:
         if reason := self._unrepresentative(attempt):
-            return Outcome.INCONCLUSIVE, f"{reason}; {USE_REAL_PODS}", None
+            real = self._flows.participants[attempt.source].kind is PeerKind.MEMBER
+            return Outcome.INCONCLUSIVE, f"{reason}; {'give it a role and a flow' if real else USE_REAL_PODS}", None
         if attempt.trial is None:
             if flow.closed:
                 return Outcome.INCONCLUSIVE, f"the target is not known to be alive: {attempt.absence}", None
@@ -104,9 +116,10 @@ class FlowEvaluator:
         trial = probe.trial
         if trial.outcome is ProbeOutcome.OPEN:
             text = f"open, RTT {(trial.rtt or 0) * 1000:.2f} ms"
+            budget = f", budget {flow.latency.total_seconds() * 1000:g} ms" if flow.latency else ""
             if flow.latency and (trial.rtt or 0) > flow.latency.total_seconds():
-                return Outcome.VIOLATED, f"{text} at best", FlowLayer.LATENCY
-            return Outcome.MET, text, None
+                return Outcome.VIOLATED, f"{text} at best{budget}", FlowLayer.LATENCY
+            return Outcome.MET, text + budget, None
         if trial.outcome is ProbeOutcome.DROPPED and trial.protocol == "UDP" and not self._witnesses(probe):
             return Outcome.INCONCLUSIVE, f"UDP without an answer proves nothing{self._prediction(probe)}", None
         layer, text = self._locate(attempt, probe)
@@ -117,10 +130,10 @@ class FlowEvaluator:
         detail, tunnelled = probe.trial.detail, self._plan.encapsulation is not Encapsulation.NONE
         if attempt.frontend:
             return FlowLayer.SERVICE, f"the ClusterIP fails, unlike the backends: {detail}"
-        if self._is_predictable(probe) and self._policy.denies(probe) and probe.result is not FlowResult.PASSED:
-            return FlowLayer.POLICY, self._policy.describe(probe)
-        if probe.trial.outcome is ProbeOutcome.REFUSED:
+        if probe.trial.outcome is ProbeOutcome.REFUSED and not self._accepts_others(probe):
             return FlowLayer.LISTENER, f"nothing listens: {detail}"
+        if self._is_predictable(probe) and self._policy.denies(probe):
+            return FlowLayer.POLICY, self._policy.describe(probe)
         ends = {probe.trial.source, probe.trial.target}
         routes = [
             each for each in self._flows.routes if ({each.source, each.target}, each.port) == (ends, probe.trial.port)
@@ -137,9 +150,15 @@ class FlowEvaluator:
             if len(routes) < 2:
                 return FlowLayer.PATH, f"{broken}; only host-network probes can read their routes"
             return FlowLayer.TUNNEL, f"{broken}, although both have a route ({routes[0].route})"
+        prediction = self._prediction(probe)
+        filtered = FlowLayer.FILTER if prediction else FlowLayer.POLICY_OR_FILTER
         if witnesses := self._witnesses(probe):
             answered = f"but the target answers {_describe(witnesses[0].source)}"
-            return FlowLayer.FILTER, f"{detail}, {answered}{self._prediction(probe)}"
+            return filtered, f"{detail}, {answered}{prediction}"
+        if probe.trial.outcome is ProbeOutcome.PROHIBITED and "prohibited" in detail:
+            return filtered, detail + prediction
+        if "network unreachable" in detail or "time to live" in detail:
+            return FlowLayer.ROUTE, detail
         return FlowLayer.LISTENER, f"{detail}, nor to other probes: the target is down or behind a firewall"
 
     def _closed(self, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:
@@ -147,16 +166,16 @@ class FlowEvaluator:
         if outcome is ProbeOutcome.OPEN:
             return Outcome.VIOLATED, f"open{self._prediction(probe)}", None
         own = (each for each in self._trials if each.source == probe.source)
-        accepted = any(
-            each.trial.outcome is ProbeOutcome.OPEN and each.trial.port == probe.trial.port for each in witnesses
-        )
+        accepted = self._accepts_others(probe)
+        unsent = attempt.path is not None and self._trials[attempt.path].result is FlowResult.UNDECIDED
         decision = self._policy.decide(probe) if probe.target.kind is PeerKind.MEMBER else None
         doubts = {
             "the port refuses every probe, so a listener may be reachable": outcome in _ANSWERS and not accepted,
             "the source reaches nothing else either": all(each.trial.outcome is not ProbeOutcome.OPEN for each in own),
-            "UDP without an answer proves nothing": probe.trial.protocol == "UDP" and not witnesses,
+            "UDP without an answer proves nothing": probe.trial.protocol == "UDP" and not accepted,
             "the target is not known to be alive: it answers no other probe": not witnesses,
             (broken := self._broken_path(attempt)): broken,
+            "pod traffic between the two nodes could not be probed": unsent,
             "policy allows it, and may not know the new pod yet": probe.source.listening
             and decision
             and decision.allowed,
@@ -180,6 +199,10 @@ class FlowEvaluator:
             and (probe.trial.protocol == "TCP" or each.port_label == probe.port_label)
         ]
 
+    def _accepts_others(self, probe: ObservedFlow) -> bool:
+        same_port = (each for each in self._witnesses(probe) if each.port_label == probe.port_label)
+        return any(each.trial.outcome is ProbeOutcome.OPEN for each in same_port)
+
     def _broken_path(self, attempt: FlowAttempt) -> str:
         """Describe the failure of the probe pods between the same two nodes; "" if there is none."""
         path = None if attempt.path is None else self._trials[attempt.path]
@@ -188,7 +211,7 @@ class FlowEvaluator:
         return f"no pod traffic passes between {path.source.node} and {path.target.node}"
 
     def _unrepresentative(self, attempt: FlowAttempt) -> str:
-        """Return why the result of a look-alike may not be that of the real pods; "" if it is."""
+        """Return why the sender's result may not be that of the real pod that it represents; "" if it is."""
         if attempt.original is None:
             return ""
         real = self._flows.participants[attempt.original]

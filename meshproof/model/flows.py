@@ -13,7 +13,7 @@ _LABEL = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 _OCTET = r"(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)"
 _END = re.compile(
     rf"((?P<role>[\w-]+)|namespace/(?P<namespace>{_LABEL})|service/(?P<service>{_LABEL}/{_LABEL}))(@(?P<region>.+))?"
-    rf"|(?P<address>({_OCTET}\.){{3}}{_OCTET})|(?P<host>({_LABEL}\.)+(?!\d+$){_LABEL})"
+    rf"|(?P<address>({_OCTET}\.){{3}}{_OCTET})|(?P<host>(?!.{{255}})({_LABEL}\.)+(?!\d+\.?$){_LABEL}\.?)"
 )
 
 

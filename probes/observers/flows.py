@@ -39,7 +39,10 @@ from meshproof.probes.runtime.workloads import (
 )
 
 TARGET_PODS = 3
-"""The pods of a role or Service that are probed in each region."""
+"""The pods of a role or Service that are probed in each region, besides one of each further workload."""
+
+_REPLICA_LABELS = ("/pod-name", "/pod-index", "/job-completion-index")
+"""The ends of the label keys in which the replicas of one workload differ."""
 
 RTT_SAMPLES = 5
 """A connection is too slow only if this many in a row are."""
@@ -81,6 +84,7 @@ class FlowProber:
         self._endpoints: list[FlowEndpoint] = []
         self._specs: dict[FlowSpec, int] = {}
         self._gaps: list[Gap] = []
+        self._unprobed: set[tuple[str, str, str]] = set()
         lists = [(region, kind) for region in mesh.regions for kind in ("pods", "services")]
         self._listed = dict(mesh.each(lists, lambda key: key[0], lambda api, key: api.items(f"/api/v1/{key[1]}")))
 
@@ -102,16 +106,21 @@ class FlowProber:
         pairs = zip(self._specs, trials, strict=True)
         failed = [trial for spec, trial in pairs if spec.must_pass and trial.outcome not in sending.PASSED]
         attempts, gaps = tuple(each for _, each in planned), (*dict.fromkeys(self._gaps), *batch.gaps)
-        return Flows(batch.participants(self._endpoints), tuple(trials), attempts, self._routes(probes, failed), gaps)
+        routes, unprobed = self._routes(probes, failed), tuple(sorted(self._unprobed))
+        return Flows(batch.participants(self._endpoints), tuple(trials), attempts, routes, unprobed, gaps)
 
     def _senders(self, cleanup: ExitStack) -> Iterator[tuple[DeclaredFlow, FlowAttempt]]:
-        """Yield an attempt without a target for each pod that sends a flow."""
+        """Yield an attempt without a target for each pod that sends a flow, and each workload that it represents."""
         real: dict[tuple[DeclaredFlow, str], list[Participant]] = {}
+        counts: dict[tuple[DeclaredFlow, str], int] = {}
         for flow in self._plan.flows:
             role = self._plan.source_role(flow)
             for region in self._plan.source_regions(flow):
                 try:
-                    real[flow, region] = self._members(region, role) if role else []
+                    running = self._running(region, role) if role else []
+                    sample = _sample(running, PODS_PER_ROLE)
+                    real[flow, region] = [_member(region, pod, role.name) for pod in sample if role]
+                    counts[flow, region] = len(running)
                 except ProbeError as error:
                     self._gap(flow, region, error)
         may_enter = Capability.WORKLOAD_PROBES in self._mesh.fleet.effective_capabilities
@@ -120,10 +129,15 @@ class FlowProber:
         missing: dict[tuple[PolicyRole | None, str], list[DeclaredFlow]] = {}
         for (flow, region), pods in real.items():
             entered = [(pod, host) for pod in pods if (host := probes.entering(region, pod.node))][:PODS_PER_ROLE]
-            for pod, host in entered:
-                yield flow, FlowAttempt(flow.name, self._add(pod, host.inside(pod.name, pod.address)))
             if not entered:
                 missing.setdefault((self._plan.source_role(flow), region), []).append(flow)
+                continue
+            senders = {pod: self._add(pod, host.inside(pod.name, pod.address)) for pod, host in entered}
+            for pod in pods:
+                original = None if pod in senders else self._add(pod)
+                yield flow, FlowAttempt(flow.name, senders.get(pod, min(senders.values())), original)
+            if omitted := counts[flow, region] - len(entered):
+                self._unprobed.add((flow.name, region, f"{omitted} of {counts[flow, region]} source pods"))
         stand_ins = self._mesh.each(
             missing, lambda key: key[1], lambda _api, key: self._look_alike(*key, probes, cleanup)
         )
@@ -134,8 +148,10 @@ class FlowProber:
                 elif role and role.namespaces and not real[flow, region] and result[0].namespace not in role.namespaces:
                     self._gap(flow, region, f"no pod of {flow.source} is running")
                 else:
-                    original = next(map(self._add, real[flow, region]), None)
-                    yield flow, FlowAttempt(flow.name, self._add(*result), original)
+                    if role and not real[flow, region]:
+                        self._unprobed.add((flow.name, region, "real source pods (none is running)"))
+                    for original in [*map(self._add, real[flow, region])] or (None,):
+                        yield flow, FlowAttempt(flow.name, self._add(*result), original)
 
     def _look_alike(
         self, role: PolicyRole | None, region: str, probes: ProbeSet, cleanup: ExitStack
@@ -164,17 +180,25 @@ class FlowProber:
         end, source = FlowEnd.parse(flow.target), self._endpoints[attempt.source]
         if end.role:
             regions = [home] if flow.same_region else [end.region] if end.region else self._mesh.regions
-            pods = (self._members(region, intent_of(self._plan).role(end.role)) for region in regions)
-            others = ([pod for pod in each if pod.address != source.participant.address] for each in pods)
-            targets = [_Target(pod, flow.port) for each in others for pod in each[:TARGET_PODS]]
-            return targets or f"no other pod of {flow.target} is running"
+            pods = {region: self._running(region, intent_of(self._plan).role(end.role)) for region in regions}
+            if not any(pods.values()):
+                return f"no pod of {flow.target} is running"
+            members = (
+                _member(region, pod, end.role)
+                for region in regions
+                for pod in self._sample_targets(flow, home, region, pods[region])
+            )
+            if targets := [_Target(pod, flow.port) for pod in members if pod.address != source.participant.address]:
+                return targets
+            raise ProbeError(f"the source is the only pod of {flow.target}")
         if end.service:
             region = end.region or home
             services = (each for each in self._list(region, "services") if _name(each) == end.service)
             if service := next(services, None):
                 return self._service_targets(flow, home, region, service)
             return f"{region} has no Service {end.service}"
-        addresses = [IPv4Address(end.address)] if end.address else self._resolve(source, end.host)
+        real = (source if attempt.original is None else self._endpoints[attempt.original]).participant
+        addresses = [IPv4Address(end.address)] if end.address else self._resolve(source, real.namespace, end.host)
         if isinstance(addresses, str):
             return addresses
         found = [self._targets_at(flow, home, address) for address in addresses]
@@ -188,9 +212,9 @@ class FlowProber:
                     if cluster_ipv4(service["spec"]) == address:
                         return self._service_targets(flow, home, region.name, service)
             if any(address in cidr for cidr in region.pod_cidrs):
-                for pod in self._members(region.name, PolicyRole()):
-                    if pod.address == address:
-                        return [_Target(pod, flow.port)]
+                for pod in running_pods(self._list(region.name, "pods"), PolicyRole()):
+                    if ipv4_of(pod) == address:
+                        return [_Target(_member(region.name, pod), flow.port)]
         return [_Target(Participant("", PeerKind.OUTSIDE, flow.target, address), flow.port)]
 
     def _service_targets(self, flow: DeclaredFlow, home: str, region: str, service: KubeObject) -> list[_Target] | str:
@@ -203,34 +227,48 @@ class FlowProber:
         if address and (protocol, flow.port) not in ports:
             return f"Service {name} of {region} has no {protocol} port {flow.port}"
         target_port = (ports[protocol, flow.port] if address else None) or flow.port
-        targets = [
-            _Target(_member(region, pod), port)
-            for pod in running_pods(self._list(region, "pods"), PolicyRole(namespaces=(name.partition("/")[0],)))
+        routed = address and (region == home or self._plan.services_routed)
+        if not routed and (not selector or (not address and spec.get("clusterIP") != "None")):
+            raise ProbeError(f"Service {name} has no IPv4 ClusterIP that {home} can use: declare the flow to its pods")
+        backends = [
+            pod
+            for pod in self._running(region, PolicyRole(namespaces=(name.partition("/")[0],)))
             if selector and selector.items() <= (pod["metadata"].get("labels") or {}).items()
             if is_ready(pod) or spec.get("publishNotReadyAddresses")
-            if (port := _container_port(pod, target_port))
-        ][:TARGET_PODS]
-        if address and (region == home or self._plan.services_routed):
+            if _container_port(pod, target_port) and (_in_pod_network(pod) or not routed)
+        ]
+        sample = self._sample_targets(flow, home, region, backends) if backends else []
+        targets = [_Target(_member(region, pod), _container_port(pod, target_port)) for pod in sample]
+        if address and routed:
             frontend = Participant(region, PeerKind.OUTSIDE, f"Service {name}", address)
             targets.append(_Target(frontend, flow.port, frontend=bool(targets)))
         return targets or f"Service {name} of {region} has no ready pod"
 
-    def _resolve(self, source: FlowEndpoint, name: str) -> list[IPv4Address] | str:
+    def _sample_targets(self, flow: DeclaredFlow, home: str, region: str, pods: list[KubeObject]) -> list[KubeObject]:
+        """Return the pods to probe, and record what that leaves out. Raises ProbeError."""
+        sample = _sample(pods, TARGET_PODS)
+        if omitted := len(pods) - len(sample):
+            self._unprobed.add((flow.name, home, f"{omitted} of {len(pods)} target pods in {region}"))
+        elif not pods:
+            self._unprobed.add((flow.name, home, f"{region} (no target pod is running)"))
+        return sample
+
+    def _resolve(self, source: FlowEndpoint, namespace: str, name: str) -> list[IPv4Address] | str:
         """Ask cluster DNS from a pod, with the search list of `dnsPolicy: ClusterFirst`. Raises ProbeError."""
         assert source.pod is not None
         region = self._plan.region(source.pod.region)
         domain = region.cluster_domain
-        names = [
-            *(f"{name}.{each}" for each in (f"{source.participant.namespace}.svc.{domain}", f"svc.{domain}")),
-            name,
-        ]
-        queries = [[str(region.resolver), DNS_PORT, each, "A", "udp"] for each in names]
-        for timeout in (sending.TIMEOUT_S, 2 * sending.TIMEOUT_S):  # a failure counts only if it repeats
+        search = () if name.endswith(".") else (f"{namespace}.svc.{domain}", f"svc.{domain}", domain)
+        names = [*(f"{name}.{each}" for each in search), name.rstrip(".")]
+        for timeout, kinds in ((sending.TIMEOUT_S, ["A"]), (2 * sending.TIMEOUT_S, ["AAAA", "A"])):  # repeats a failure
+            queries = [[str(region.resolver), DNS_PORT, each, kind, "udp"] for kind in kinds for each in names]
             operation = {"op": "dns", "queries": queries, "timeout": timeout, "tries": sending.TRIES}
             answers = run_operation(self._mesh.cluster(region.name), source.pod, operation)["answers"]
             for answer in answers:
                 if addresses := {value for _, kind, _, value in answer.get("answers", ()) if kind == "A"}:
                     return sorted(map(IPv4Address, addresses))
+        if any(kind == "AAAA" for answer in answers for _, kind, _, _ in answer.get("answers", ())):
+            raise ProbeError(f"{name} has only IPv6 addresses, which are not probed")
         if answers[-1]["outcome"] == ProbeOutcome.INCONCLUSIVE:
             raise ProbeError(answers[-1]["detail"])
         return f"{region.resolver} returns no address for {name} ({answers[-1].get('code') or answers[-1]['detail']})"
@@ -299,8 +337,8 @@ class FlowProber:
             raise items
         return items
 
-    def _members(self, region: str, role: PolicyRole) -> list[Participant]:
-        return [_member(region, pod, role.name) for pod in running_pods(self._list(region, "pods"), role)]
+    def _running(self, region: str, role: PolicyRole) -> list[KubeObject]:
+        return running_pods(self._list(region, "pods"), role, host_network=True)
 
     def _describe(self, pod: ProbePod, probes: ProbeSet) -> Participant:
         assert pod.address is not None
@@ -336,6 +374,27 @@ def _name(resource: KubeObject) -> str:
     return "{namespace}/{name}".format_map(resource["metadata"])
 
 
+def _in_pod_network(pod: KubeObject) -> bool:
+    return ipv4_of(pod) is not None and not pod["spec"].get("hostNetwork")
+
+
+def _sample(pods: Sequence[KubeObject], count: int) -> list[KubeObject]:
+    """Return the first pods, and one of each further workload. Raises ProbeError if none of the pods can be probed."""
+    sample: list[KubeObject] = []
+    workloads = set()
+    for pod in filter(_in_pod_network, pods):
+        labels = (
+            each for each in (pod["metadata"].get("labels") or {}).items() if not each[0].endswith(_REPLICA_LABELS)
+        )
+        workload = pod["metadata"]["namespace"], pod["spec"].get("serviceAccountName"), frozenset(labels)
+        if len(sample) < count or workload not in workloads:
+            sample.append(pod)
+        workloads.add(workload)
+    if pods and not sample:
+        raise ProbeError(f"pod {_name(pods[0])} uses the host network or has no IPv4 address, and is not probed")
+    return sample
+
+
 def _member(region: str, pod: KubeObject, role: str = "") -> Participant:
     metadata, address = pod["metadata"], ipv4_of(pod)
     assert address is not None
@@ -344,7 +403,8 @@ def _member(region: str, pod: KubeObject, role: str = "") -> Participant:
     )
 
 
-def _container_port(pod: KubeObject, port: int | str) -> int | None:
-    """Resolve a Service's `targetPort`."""
-    named = (each for container in pod["spec"]["containers"] for each in container.get("ports") or ())
-    return port if isinstance(port, int) else next((p["containerPort"] for p in named if p.get("name") == port), None)
+def _container_port(pod: KubeObject, port: int | str) -> int:
+    """Resolve a Service's `targetPort`; 0 if the pod has no port of that name."""
+    sidecars = [each for each in pod["spec"].get("initContainers") or () if each.get("restartPolicy") == "Always"]
+    named = (each for container in pod["spec"]["containers"] + sidecars for each in container.get("ports") or ())
+    return port if isinstance(port, int) else next((p["containerPort"] for p in named if p.get("name") == port), 0)

@@ -12,13 +12,13 @@ PODS_PER_ROLE = 2
 """How many pods per region represent a role other than the database."""
 
 
-def running_pods(pods: Iterable[KubeObject], role: PolicyRole) -> list[KubeObject]:
-    """Return the user's running pods in the pod network that have a role."""
+def running_pods(pods: Iterable[KubeObject], role: PolicyRole, *, host_network: bool = False) -> list[KubeObject]:
+    """Return the user's running pods that have a role: those in the pod network or, with `host_network`, all."""
     return [
         pod
         for pod in pods
         if pod.get("status", {}).get("phase") == "Running"
-        and not (pod["metadata"].get("deletionTimestamp") or pod["spec"].get("hostNetwork"))
+        and not (pod["metadata"].get("deletionTimestamp") or (pod["spec"].get("hostNetwork") and not host_network))
         and OWNED not in (pod["metadata"].get("labels") or {})
         and _has_role(pod, role)
     ]

@@ -11,8 +11,9 @@ requirements:
     method:
       observation: >-
         For each entry of `flows`, in every source region, connects to the target: from up to two real pods with
-        `probes.workload_access`, otherwise from a look-alike pod. A role or Service is represented by up to three pods
-        per region. A failure is repeated with twice the timeout, and a slow connection up to four times.
+        `probes.workload_access`, otherwise from a look-alike pod. A role or Service is represented by three pods per
+        region, and one of each further workload. A failure is repeated with twice the timeout, and a slow connection up
+        to four times.
       met: Every TCP handshake completes and every UDP datagram is answered, with a lowest RTT within `latency`.
       violated: >-
         The target has no address, or a connection fails or is too slow. For UDP, silence counts only if the target

@@ -61,9 +61,11 @@ def probe(file: Path, source: str, target: str, **options: Any) -> int:
     try:
         with closing(Mesh(fleet, f"probe-{secrets.token_hex(3)}")) as mesh, _probe_pods(mesh) as probes_on:
             flows = FlowProber(mesh, probes_on).run(settle=timedelta(0))
-            verdicts = list(FlowEvaluator(fleet.plan, flows, read_policies(mesh)).verdicts(flow))
+            verdicts = list(FlowEvaluator(fleet.plan, flows, policies := read_policies(mesh)).verdicts(flow))
     except ProbeError as error:
         raise ProvisionError(redact(str(error)), where=str(file), remedy=f"run `meshproof doctor {file}`") from error
+    for gap in policies.gaps[:1]:
+        click.echo(escape_controls(redact(f"Warning: network policy was not fully read: {gap.error}")), err=True)
     for each in verdicts:
         click.echo(escape_controls(redact(f"{each.region}: {each.outcome.value}: {each.observed}")))
     return _EXIT_CODES[worst_outcome(each.outcome for each in verdicts)]

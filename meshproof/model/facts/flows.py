@@ -27,7 +27,7 @@ class FlowAttempt:
 
     Attributes:
         source: index into `Flows.participants`.
-        original: likewise, a real pod for which the source is a look-alike.
+        original: likewise, a real pod that does not send, and that the source represents.
         trial: index into `Flows.trials`; None if the target has no address, for the reason in `absence`.
         resolver: likewise, a query from the source to cluster DNS, if the target is a DNS name.
         path: likewise, a connection between the probe pods on the nodes of the two ends.
@@ -51,6 +51,7 @@ class Flows:
     Attributes:
         trials: those of the attempts, and their positive controls.
         routes: in both directions, for the trials that had to pass and did not.
+        unprobed: what the attempts leave out, as (flow, source region, description).
         gaps: each has the source's region, and as its part the flow's name or "trials".
     """
 
@@ -58,4 +59,5 @@ class Flows:
     trials: tuple[FlowTrial, ...] = ()
     attempts: tuple[FlowAttempt, ...] = ()
     routes: tuple[NodeRoute, ...] = ()
+    unprobed: tuple[tuple[str, str, str], ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -1,8 +1,9 @@
 """Declared flows, from the observer to the verdict, on a simulated network."""
 
+from copy import deepcopy
 from dataclasses import replace
 from datetime import date, timedelta
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Network
 from json import dumps
 from types import SimpleNamespace
 
@@ -37,12 +38,14 @@ class Network(Mesh):
     Attributes:
         answer: the outcome of a probe, by its source and target participants and its port.
         route: a node's route to a pod.
+        edit: changes a cluster, by its region, its pods and the spec of its Service.
     """
 
     def __init__(self, monkeypatch):
         self.answer, self.route = lambda source, target, port: OPEN, "via 10.0.0.1 dev tunl0"
         self.rtts, self.records, self.policies, self.unread = iter(()), {}, [], ()
         self.regions_count, self.access, self.hosts, self.created, self.deleted = 3, True, True, [], []
+        self.edit, self.detail = lambda region, pods, service: None, ""
         monkeypatch.setattr(observer.sending, "probe_flows", self.send)
         monkeypatch.setattr(observer.sending, "quick_probe", self.send)
         monkeypatch.setattr(observer.sending, "await_flows", lambda *_, within: None)
@@ -109,6 +112,7 @@ class Network(Mesh):
             "selector": {"app": "api"},
             "ports": [{"port": 443, "targetPort": "https"}],
         }
+        self.edit(region, pods, spec)
         listed = {"pods": pods, "services": [{"metadata": {"name": "api", "namespace": "shop"}, "spec": spec}]}
 
         def items(path):
@@ -128,18 +132,21 @@ class Network(Mesh):
         def trial(spec):
             outcome = self.answer(endpoints[spec.source].participant, endpoints[spec.target].participant, spec.port)
             rtt = next(self.rtts, 0.001) if spec.must_pass and spec.kind == "connect" else None
-            return FlowTrial(spec.source, spec.target, PROTOCOLS[spec.kind], spec.port, outcome, rtt=rtt)
+            return FlowTrial(
+                spec.source, spec.target, PROTOCOLS[spec.kind], spec.port, outcome, detail=self.detail, rtt=rtt
+            )
 
         return TrialBatch(tuple(map(trial, specs)))
 
     def operate(self, _cluster, _pod, operation):
         if operation["op"] == "route_get":
             return {"routes": [self.route, "via 10.0.1.1 dev eth0"][: len(operation["lookups"])]}
-        found = (self.records.get(query[2]) for query in operation["queries"])
+        records = {(name, "AAAA" if ":" in value else "A"): value for name, value in self.records.items()}
+        found = ((kind, records.get((name, kind))) for _, _, name, kind, _ in operation["queries"])
         return {
             "answers": [
-                {"outcome": "open", "code": "NXDOMAIN", "answers": [["", "A", 5, each]] if each else []}
-                for each in found
+                {"outcome": "open", "code": "NXDOMAIN", "answers": [["", kind, 5, each]] if each else []}
+                for kind, each in found
             ]
         }
 
@@ -303,3 +310,144 @@ def test_checks_name_every_flow_and_one_can_be_waived(network):
     waiver = Waiver("NET-FLOW-001", "bad from *", "known", "team", date.max)
     assert apply_waivers("NET-FLOW-001", verdict, [waiver], date.min)[0].outcome is Outcome.WAIVED
     assert checks.test_closed_flows_are_blocked(*facts).outcome is Outcome.NOT_APPLICABLE
+
+
+def add_replicas(pods, original, count, **labels):
+    for _ in range(count):
+        pods.append(pod := deepcopy(original))
+        pod["metadata"]["name"] += f"-{len(pods)}"
+        pod["metadata"]["labels"] |= {"apps.kubernetes.io/pod-index": str(len(pods)), **labels}
+        pod["status"]["podIP"] = str(IPv4Address(pod["status"]["podIP"]) + 10 + len(pods))
+
+
+@pytest.mark.parametrize("access", [True, False])
+@pytest.mark.parametrize("name", ["api-0.api", "api-0.api.shop.svc", "api-0.api.shop.svc.cluster.local."])
+def test_names_resolve_as_in_the_real_pod(network, name, access):
+    network.access, network.records = access, {"api-0.api.shop.svc.cluster.local": "192.168.0.133"}
+    assert network.verdict(name).outcome is Outcome.MET
+
+
+def test_a_name_with_only_ipv6_addresses_is_no_dns_failure(network):
+    network.records = {"api.example": "2001:db8::1"}
+    verdict = network.verdict("api.example")
+    assert (verdict.outcome, "IPv6" in verdict.observed) == (Outcome.INCONCLUSIVE, True)
+
+
+def test_a_dual_stack_verdict_says_that_it_omits_ipv6(network):
+    plan, *facts = network.observe(flow := DeclaredFlow("flow", "web", "api", 443))
+    plan = replace(plan, regions=tuple(replace(each, ipv6_pod_cidr=IPv6Network("fd00::/48")) for each in plan.regions))
+    assert all("not probed: IPv6" in each.observed for each in FlowEvaluator(plan, *facts).verdicts(flow))
+
+
+@pytest.mark.parametrize("target", [f"api@{EAST}", SERVICE])
+def test_every_workload_of_a_target_is_probed_and_the_sample_is_stated(network, target):
+    def edit(_region, pods, _service):
+        add_replicas(pods, pods[0], 4)
+        add_replicas(pods, pods[1], 5)
+        add_replicas(pods, pods[1], 1, track="canary")
+
+    network.edit, network.answer = edit, failing(REFUSED, lambda s, t, p: t.name == "api-12")
+    verdict = network.verdict(target)
+    assert (verdict.outcome, verdict.layer) == (Outcome.VIOLATED, FlowLayer.LISTENER)
+    assert f"not probed: 3 of 5 source pods, 3 of 7 target pods in {EAST}" in verdict.observed
+
+
+@pytest.mark.parametrize("access", [True, False])
+def test_a_namespace_is_not_represented_by_its_first_pods(network, access):
+    network.access, network.edit = access, lambda _region, pods, _service: add_replicas(pods, pods[0], 1, app="job")
+    (verdict,) = network.verdicts(f"namespace/shop@{EAST}", "203.0.113.7")
+    assert (verdict.outcome, "3 connections" in verdict.observed) == (Outcome.MET, False)
+    network.isolate("job", EAST, "Egress")
+    (verdict,) = network.verdicts(f"namespace/shop@{EAST}", "203.0.113.7")
+    assert (verdict.outcome, "web-3 is treated differently" in verdict.observed) == (Outcome.INCONCLUSIVE, True)
+
+
+def test_a_region_without_pods_of_a_role_is_stated(network):
+    network.edit = lambda region, pods, _service: region == OTHER and pods.clear()
+    east, other, _ = network.verdicts("web", "api")
+    assert f"{OTHER} (no target pod is running)" in east.observed
+    assert "real source pods (none is running)" in other.observed
+
+
+def test_the_only_pod_of_a_role_has_no_peer_to_fail(network):
+    assert network.verdict("web", same_region=True).outcome is Outcome.INCONCLUSIVE
+
+
+@pytest.mark.parametrize("change", [("spec", {"hostNetwork": True}), ("status", {"podIP": "fd00::5"})], ids=str)
+@pytest.mark.parametrize(("index", "target"), [(0, "api"), (1, "api"), (1, SERVICE)])
+def test_pods_outside_the_ipv4_pod_network_decide_nothing(network, change, index, target):
+    def edit(_region, pods, service):
+        pods[index][change[0]] |= change[1]
+        service["clusterIP"] = "None"
+
+    network.edit = edit
+    assert network.verdict(target).outcome is Outcome.INCONCLUSIVE
+
+
+@pytest.mark.parametrize(
+    ("spec", "outcome"),
+    [
+        ({"clusterIP": "None"}, Outcome.MET),
+        ({"clusterIP": "None", "selector": {"app": "gone"}}, Outcome.VIOLATED),
+        ({"clusterIP": "None", "selector": None}, Outcome.INCONCLUSIVE),
+        ({"clusterIP": "fd00::7"}, Outcome.INCONCLUSIVE),
+        ({"selector": None}, Outcome.MET),
+        ({"externalName": "api.example"}, Outcome.INCONCLUSIVE),
+    ],
+    ids=str,
+)
+def test_kinds_of_service(network, spec, outcome):
+    network.edit = lambda _region, _pods, service: service.update(spec)
+    assert network.verdict(SERVICE).outcome is outcome
+
+
+def test_a_sidecar_can_have_the_named_port(network):
+    def edit(_region, pods, _service):
+        sidecar = pods[1]["spec"]["containers"][0] | {"restartPolicy": "Always"}
+        pods[1]["spec"] |= {"containers": [{}], "initContainers": [sidecar]}
+
+    network.edit = edit
+    assert "TCP 8443" in network.verdict(SERVICE).observed
+
+
+def test_a_rejection_of_one_source_is_not_a_missing_listener(network):
+    network.answer = failing(REFUSED, web_to_api)
+    assert network.verdict("api").layer is FlowLayer.FILTER
+    network.isolate("api", EAST)
+    assert network.verdict("api").layer is FlowLayer.POLICY
+
+
+@pytest.mark.parametrize(
+    ("detail", "layer"),
+    [("network unreachable", FlowLayer.ROUTE), ("communication administratively prohibited", FlowLayer.FILTER)],
+)
+def test_an_icmp_error_names_the_layer(network, detail, layer):
+    network.detail, network.answer = detail, failing(ProbeOutcome.PROHIBITED, lambda s, t, port: port == 443)
+    assert network.verdict("203.0.113.7").layer is layer
+
+
+def test_unread_policies_are_not_ruled_out(network):
+    network.answer = failing(DROPPED, web_to_api)
+    plan, flows, policies = network.observe(flow := DeclaredFlow("flow", f"web@{EAST}", "api", 443))
+    policies = replace(policies, gaps=(Gap(EAST, "policies", "forbidden"),))
+    (verdict,) = FlowEvaluator(plan, flows, policies).verdicts(flow)
+    assert verdict.layer.value == "policy rule or packet filter"
+
+
+@pytest.mark.parametrize("port", [1, 443], ids=["path", "ClusterIP"])
+def test_a_closed_flow_is_not_met_if_a_probe_was_not_sent(network, port):
+    blocked = failing(DROPPED, lambda s, t, p: s.name == "web" and p in (443, 8443))
+    network.answer = blocked
+    assert network.verdict(SERVICE, expect="closed").outcome is Outcome.MET
+    network.answer = lambda s, t, p: ProbeOutcome.INCONCLUSIVE if p == port else blocked(s, t, p)
+    assert network.verdict(SERVICE, expect="closed").outcome is Outcome.INCONCLUSIVE
+
+
+def test_a_udp_port_without_a_listener_is_no_positive_control(network):
+    network.answer = lambda s, t, p: DROPPED if web_to_api(s, t, p) else REFUSED if p == 443 else OPEN
+    assert network.verdict("api", protocol="udp", expect="closed").outcome is Outcome.INCONCLUSIVE
+
+
+def test_the_verdict_has_the_slowest_connection_and_the_budget(network):
+    network.rtts = iter([0.001, 0.07, 0.02])
+    assert "RTT 70.00 ms, budget 80 ms" in network.verdict("api", latency=timedelta(milliseconds=80)).observed

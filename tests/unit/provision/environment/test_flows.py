@@ -49,6 +49,8 @@ def test_roles_alone_enable_no_check_of_the_database(load):
         ({"to": "backup"}, "to is unknown"),
         ({"to": "service/api"}, "service/NAMESPACE/NAME"),
         ({"to": "10.0.0.256"}, "to is unknown"),
+        ({"to": "10.0.0.1."}, "to is unknown"),
+        ({"to": "a." * 130 + "example"}, "to is unknown"),
         ({"to": "10.0.0.0/24"}, "to is unknown"),
         ({"to": "web@us-east-3"}, "names no region"),
         ({"to": "a.example", "same_region": True}, "does not apply to this target"),
