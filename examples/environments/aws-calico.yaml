@@ -118,7 +118,7 @@ budgets:
   rejoin: 10m                # until a recovered region is fully replicated
   certificate: 30d           # minimum remaining validity
 
-bulk_bytes: 100000000        # size of a bulk transfer between two regions
+bulk_bytes: 10000000         # size of a bulk transfer between two regions
 
 # An external TCP server that responds with the client's source address, on one line.
 # egress: {address: 198.51.100.10, port: 80}

@@ -108,7 +108,7 @@ budgets:
   rejoin: 10m                # until a recovered region is fully replicated
   certificate: 30d           # minimum remaining validity
 
-bulk_bytes: 100000000        # size of a bulk transfer between two regions
+bulk_bytes: 10000000         # size of a bulk transfer between two regions
 
 probes:
   image: python:3.12-slim

@@ -171,6 +171,11 @@ class Budgets(Section):
         "longest TCP keepalive interval of the database and its clients", default=timedelta(hours=2)
     )
 
+    @property
+    def throughput(self) -> int:
+        """`throughput_mbps` in bytes per second."""
+        return self.throughput_mbps * 125_000
+
 
 class RouteReflectors(Section):
     """The route reflector nodes, selected either by label or by name."""
@@ -804,7 +809,7 @@ class Plan(Section, kw_only=True):
     budgets: Budgets = setting("latency, throughput and recovery limits", default=Budgets())
     egress: EgressTarget | None = setting("an external host for verifying pod egress and SNAT", default=None)
     bulk_bytes: Annotated[int, between(100_000, 100_000_000_000)] = setting(
-        "size of a bulk transfer between two regions, in bytes", default=100_000_000
+        "size of a bulk transfer between two regions, in bytes", default=10_000_000
     )
     traffic_limit: Annotated[int, between(1_000_000, 1_000_000_000_000)] = setting(
         "most bytes for measuring loss, latency, throughput and database ports", default=4_000_000_000

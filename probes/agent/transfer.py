@@ -9,7 +9,7 @@ import time
 from typing import Any
 
 from meshproof.probes.agent.flows import tcp_state
-from meshproof.probes.agent.linux import RESET_ON_CLOSE
+from meshproof.probes.agent.linux import RESET_ON_CLOSE, SO_MAX_PACING_RATE
 from meshproof.probes.agent.outcomes import OPEN
 from meshproof.probes.agent.protocols import check_greeting
 from meshproof.probes.agent.scheduling import SchedulingDelay
@@ -42,7 +42,7 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     Returns the `bytes` delivered, `seconds`, `retransmits` and the longest `stall`. If the transfer ends before the
     sink reports its count, acknowledged bytes are used: on a slow path, much of the data is still in the send buffer.
     Also returns the fields of `ThroughputSample`: `rate`, `steady`, `ceiling`, `rtt` and `mss`. An
-    `mss` in the operation limits the segment size.
+    `mss` in the operation limits the segment size, and a `max_rate` the bytes per second.
     """
     address, port, identity = operation["target"]
     block = bytes(1 << 18)
@@ -55,6 +55,8 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         deadline = min(deadline, started + operation["seconds"])
         # What a slow path has not delivered must not delay the next transfer.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
+        if "max_rate" in operation:
+            sock.setsockopt(socket.SOL_SOCKET, SO_MAX_PACING_RATE, operation["max_rate"])
         sock.settimeout(0)
         reply = b""
         while not reply.endswith(b"\n") and progress.wait_for(select.POLLOUT if block else select.POLLIN, deadline):

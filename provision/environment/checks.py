@@ -36,6 +36,8 @@ CILIUM_CLUSTER_IDS = range(1, 512)
 """Ids above 255 require `max-connected-clusters=511`."""
 MAX_PEERING_MTU = {"aws": 8500}
 """Largest MTU, in bytes, of inter-region VPC peering."""
+MAX_BULK_TRANSFER_S = 600
+"""With its timeout, a bulk transfer must end well before the probe pods expire."""
 
 PROFILE_CNIS = {"aws-calico": Cni.CALICO_BGP, "azure-cilium": Cni.CILIUM_CLUSTERMESH}
 """The CNI that each built-in profile implies."""
@@ -64,8 +66,16 @@ def check_plan(environment: Environment) -> Iterator[Problem]:
     yield from check_policy(environment)
     yield from check_gate(environment)
     yield from _check_host_network(environment)
+    yield from _check_bulk_transfer(environment)
     yield from _check_lab(environment)
     yield from check_provider(environment)
+
+
+def _check_bulk_transfer(environment: Environment) -> Iterator[Problem]:
+    if environment.bulk_bytes > (limit := MAX_BULK_TRANSFER_S * environment.budgets.throughput):
+        problem = f"takes over {MAX_BULK_TRANSFER_S} s at {environment.budgets.throughput_mbps} Mbit/s"
+        advice = f"at most {limit}, or a higher budgets.throughput_mbps"
+        yield Problem(("bulk_bytes",), problem, advice, str(environment.bulk_bytes))
 
 
 def check_key_files(environment: Environment) -> Iterator[Problem]:

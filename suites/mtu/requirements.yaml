@@ -84,8 +84,8 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        Sends `bulk_bytes` over TCP between probe pods, once per ordered pair of regions. The timeout is 1 s per MB, and
-        at least 8 s.
+        Sends `bulk_bytes` over TCP between probe pods, once per ordered pair of regions, paced at
+        `budgets.throughput_mbps`. The timeout is twice the time that this takes, and at least 8 s.
       met: Every transfer completes, with no interval between acknowledgements longer than `budgets.stall`.
       violated: A transfer stalls for longer, or does not complete in time.
       inconclusive: A transfer was not attempted or failed to start.

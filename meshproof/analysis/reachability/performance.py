@@ -90,7 +90,7 @@ def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> 
     limits: dict[NodePair, float] = {}
     for (source, target), peers in rates.items():
         relative = budgets.peer_throughput_ratio * median(peers.values()) if source != target else 0
-        limits |= dict.fromkeys(peers, max(budgets.throughput_mbps * 1e6 / 8, relative))
+        limits |= dict.fromkeys(peers, max(budgets.throughput, relative))
     return limits
 
 

@@ -29,9 +29,6 @@ SEARCH_TIMEOUT = timedelta(seconds=20)
 MAX_TARGETS = 24
 """Peers per node and remote region, below `probes.full_mesh_limit`."""
 
-MIN_THROUGHPUT = 1_000_000
-"""In bytes per second. A slower transfer is aborted and reports its progress."""
-
 MIN_TRANSFER_TIMEOUT = timedelta(seconds=8)
 STALL_MARGIN = 1.25
 """A transfer is aborted once it stalls for this multiple of the budget."""
@@ -93,12 +90,14 @@ def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]
 
 
 def _transfer(mesh: Mesh, cluster: Cluster, spec: TransferSpec) -> dict[str, Any]:
+    """Send no faster than the path must be. Saturating it would delay the database's heartbeats."""
     plan = mesh.fleet.plan
-    seconds = max(MIN_TRANSFER_TIMEOUT.total_seconds(), plan.bulk_bytes / MIN_THROUGHPUT)
+    seconds = max(MIN_TRANSFER_TIMEOUT.total_seconds(), 2 * plan.bulk_bytes / plan.budgets.throughput)
     operation = {
         "op": "transfer",
         "target": [str(spec.target.address), spec.target.sink_port, spec.target.identity],
         "bytes": plan.bulk_bytes,
+        "max_rate": plan.budgets.throughput,
         "seconds": seconds,
         "rounds": 1,
         "stall_timeout": plan.budgets.stall.total_seconds() * STALL_MARGIN,

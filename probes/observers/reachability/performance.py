@@ -253,7 +253,7 @@ def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSam
     first = transfers.run("throughput", dict.fromkeys(planned, 0), FIRST_NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
     undecided = dict.fromkeys(undecided_pairs(budgets, planned, first), 0.0)
     samples = {pair: sample for pair, sample in first.items() if pair not in undecided} | run(undecided)
-    floor, goals = budgets.throughput_mbps * 1e6 / 8, dict[NodePair, float]()
+    floor, goals = budgets.throughput, dict[NodePair, float]()
     repeated: dict[NodePair, ThroughputSample] = {}
     for _ in range(MAX_PASSES):
         limits = throughput_limits(budgets, samples.values())

@@ -155,11 +155,11 @@ def transfer(make_pod):
     if subprocess.run([*PREFIX, "true"], capture_output=True).returncode:
         pytest.skip("unprivileged network namespaces are unavailable")
 
-    def send(*changes):
+    def send(*changes, **options):
         listen = f"ip netns exec far python3 -I -c '{SINK}' > /dev/null 2>&1 &\n"
         wait = f"until ip netns exec far grep -q :{PORT + 1:04X} /proc/net/tcp; do :; done\n"
         pod = make_pod(*PREFIX, "sh", "-c", "".join([PATH, listen, wait, *changes, 'exec "$@"']), "sh")
-        operation = {"target": [FAR, PORT + 1, IDENTITY], "bytes": 1 << 20, "seconds": 8, "rounds": 1}
+        operation = {"target": [FAR, PORT + 1, IDENTITY], "bytes": 1 << 20, "seconds": 8, "rounds": 1, **options}
         return pod.run({"op": "transfer", **operation, "stall_timeout": 0.5}).operations[0]["rounds"][0]
 
     return send
@@ -169,6 +169,12 @@ def test_transfer_without_stall(transfer):
     result = transfer()
     assert result["bytes"] == 1 << 20
     assert result["stall"] < 0.5
+
+
+def test_transfer_stays_below_its_maximum_rate(transfer):
+    result = transfer(max_rate=1_250_000)
+    assert result["bytes"] == 1 << 20
+    assert result["rate"] < 1_400_000  # the first window is not paced; load can only lower the rate
 
 
 def test_stalled_transfer_is_aborted(transfer):

@@ -298,6 +298,7 @@ ERROR_CASES = [
     ErrorCase("database login of a lab", "ssh:", "provider: {kind: lab}\n#", "database.access", None, "logs in with its own keys", WITHOUT_VANTAGE_POINTS),
     ErrorCase("certificate budget without unit", "convergence: 30s", "certificate: 30" + HERE, "budgets.certificate", "30", "like 30s"),
     ErrorCase("bulk transfer in words", "bulk_bytes: 4000000", "bulk_bytes: 4MB" + HERE, "bulk_bytes", "4MB", "an integer"),
+    ErrorCase("bulk transfer that outlasts the run", "bulk_bytes: 4000000", "bulk_bytes: 4000000000" + HERE, "bulk_bytes", "4000000000", "at most 750000000"),
     ErrorCase("clock budget without unit", "convergence: 30s", "clock_offset: 250" + HERE, "budgets.clock_offset", "250", "like 250s"),
     ErrorCase("capture without hostNetwork", "  image:", "  host_network: false\n  capture: true" + HERE + "\n  image:", "probes.capture", "true", "host_network: true"),
     # Cilium
