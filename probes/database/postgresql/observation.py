@@ -1,7 +1,7 @@
 """Collect the database facts from Patroni's REST API and from SQL sessions in every region."""
 
 import time
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -27,7 +27,6 @@ from meshproof.model.facts import (
     SurvivalGoal,
 )
 from meshproof.model.facts import Database as DatabaseFacts
-from meshproof.polling import poll
 from meshproof.probes.database import rows
 from meshproof.probes.database.https import probe_health
 from meshproof.probes.database.interface import DatabaseError
@@ -77,7 +76,7 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         answers = pool.map(partial(_probe_gateway, database), database.regions)
         statuses = _read_statuses(database)
         nodes, names = _nodes(database, statuses, gaps)
-        servers = _query_servers(database, names, statuses)
+        servers = _query_servers(database, names)
         nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
         gateways = tuple(_with_node(gateway, nodes, servers) for gateway in answers)
         synchronous, responses = durability.result(), health.result()
@@ -218,27 +217,21 @@ def _read_strict_mode(database: PatroniClient, gaps: list[Gap]) -> bool | None:
 # --- SQL ------------------------------------------------------------------------------------------------------------
 
 
-def _query_servers(database: PatroniClient, names: dict[str, str], running: Container[str]) -> dict[str, _ServerInfo]:
-    """Query every member that accepts a session; return the results by member name.
-
-    A connection attempt is as short as failover needs it. It is repeated for the members that are `running`.
-    """
+def _query_servers(database: PatroniClient, names: dict[str, str]) -> dict[str, _ServerInfo]:
+    """Query every member that accepts a session; return the results by member name."""
     max_uncertainty = database.fleet.plan.budgets.clock_offset
 
     def query(member: PlannedMember) -> _ServerInfo | None:
         try:
-            with closing(database.session(member.region, (member,), ADMIN_DATABASE, within=TIMEOUT)) as session:
+            with closing(database.connect_host(member.region, member.name, within=TIMEOUT)) as session:
                 [(address, version)] = session.query(SERVER_INFO, within=TIMEOUT)
                 return _ServerInfo(address, version, clock_offset(session, max_uncertainty))
         except DatabaseError:
             return None
 
-    def await_query(member: PlannedMember) -> _ServerInfo | None:
-        return poll(partial(query, member), within=TIMEOUT) if member.name in running else query(member)
-
     return {
         names.get(member.name, str(member)): server
-        for member, server in map_concurrently(await_query, tuple(database.members))
+        for member, server in map_concurrently(query, tuple(database.members))
         if server
     }
 

@@ -11,6 +11,7 @@ import sysconfig
 from base64 import urlsafe_b64decode
 from contextlib import ExitStack, closing
 from copy import deepcopy
+from datetime import UTC, datetime
 from functools import reduce
 from pathlib import Path
 
@@ -243,6 +244,7 @@ def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
         "PYTHONPATH": "",
         "MESHPROOF_HOME": str(tmp_path / "state"),
     }
+    started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     try:
         run = subprocess.run(["sh", "-exc", script], cwd=clone, env=variables, capture_output=True, text=True)
     finally:
@@ -250,6 +252,9 @@ def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
             rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
 
     assert run.returncode == 0, run.stdout + run.stderr
+    for region in (EAST, "us-east-2"):
+        log = admins[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
+        assert "demoting self" not in log, "the probes caused a failover"
     report = Path(clone, "reports/latest")
     verdicts = {
         row["id"]: row["verdict"] for row in json.loads((report / "compliance.json").read_text())["requirements"]

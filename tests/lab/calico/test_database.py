@@ -151,21 +151,25 @@ def members(lab):
 
 
 @until
-def owners(lab: state.Lab) -> dict[str, int]:
-    """Return the host UID that runs each program."""
-    uids = {}
+def processes(lab: state.Lab) -> dict[str, tuple[int, str]]:
+    """Return the host UID and the cgroups of each program."""
+    found = {}
     for process in psutil.Process(lab.state.process.pid).children(recursive=True):
         with contextlib.suppress(OSError):  # the process has exited
             command = Path(f"/proc/{process.pid}/cmdline").read_text(errors="replace")
             owner = Path(f"/proc/{process.pid}").stat().st_uid
-            uids |= {name: owner for name, mark in PROGRAMS.items() if mark in command}
-    assert uids.keys() == PROGRAMS.keys()
-    return uids
+            cgroups = Path(f"/proc/{process.pid}/cgroup").read_text()
+            found |= {name: (owner, cgroups) for name, mark in PROGRAMS.items() if mark in command}
+    assert found.keys() == PROGRAMS.keys()
+    return found
 
 
 def test_members_do_not_run_as_host_root(members):
-    uids = set(owners(members.lab).values())
-    assert 0 not in uids
+    assert 0 not in {uid for uid, _ in processes(members.lab).values()}
+
+
+def test_members_do_not_share_a_cpu_weight_with_probe_pods(members):
+    assert [name for name, (_, cgroups) in processes(members.lab).items() if "/k8s.io/" in cgroups] == []
 
 
 def test_acknowledged_write_reaches_synchronous_standby(members):

@@ -215,13 +215,13 @@ def test_clock_offset_uses_fastest_sample(monkeypatch, ahead, delays, offset):
     assert measured == (None if offset is None else pytest.approx(offset, abs=0.002))
 
 
-@pytest.mark.parametrize(("running", "found"), [({"db-0"}, ["db-0.east"]), ((), [])])
-def test_running_member_that_misses_one_connection_is_queried_again(monkeypatch, running, found):
+def test_a_member_has_the_whole_timeout_to_accept_the_clock_query(monkeypatch):
     monkeypatch.setattr(observation, "clock_offset", lambda *_: 0.0)
-    member, session = Mock(), Mock(**{"query.return_value": [("10.0.0.1", "17")]})
+    member, session = Mock(region="east"), Mock(**{"query.return_value": [("10.0.0.1", "17")]})
     member.name = "db-0"
-    database = Mock(members=[member], **{"session.side_effect": [DatabaseError("timeout"), session]})
-    assert list(observation._query_servers(database, {"db-0": "db-0.east"}, running)) == found
+    database = Mock(members=[member], **{"connect_host.return_value": session})
+    assert list(observation._query_servers(database, {"db-0": "db-0.east"})) == ["db-0.east"]
+    database.connect_host.assert_called_once_with("east", "db-0", within=observation.TIMEOUT)
 
 
 def test_follows_a_replaced_pod(responses):
