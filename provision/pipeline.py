@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -127,25 +127,28 @@ class Pipeline:
 
     def down(self, only: ProvisioningRun | None = None) -> list[ManagedResource]:
         """Delete one run, or all runs of this environment, then the local state. Return the deleted resources."""
-        try:
-            found, unlisted = self.resources(), []
-        except PartialListError as error:
-            found, unlisted = [each for each in error.found if each.environment == self.environment.name], [error]
-        existing = [each for each in found if only is None or each.run == only.id]
+        found, errors = _partial_list(self.resources)
+        existing = [
+            each for each in found if each.environment == self.plan.name and (only is None or each.run == only.id)
+        ]
         if run := self.state.read_run():
             self.state.write_run(replace(run, ready=False))
-        self._delete(existing, *unlisted)
+        self._delete(existing, errors, "down")
         self.state.clear()
         return existing
 
     def reap(self, now: datetime, *, dry_run: bool = False) -> list[ManagedResource]:
         """Delete the runs, of any environment, whose resources have all expired, and return those resources."""
         require_tools(self.infrastructure.tools)
-        existing = self.infrastructure.resources()
+        # `up` gives all regions the same expiry, so an unavailable one need not keep the others running.
+        existing, errors = _partial_list(self.infrastructure.resources)
         current = {each.run for each in existing if not each.expired(now)}
         expired = [each for each in existing if each.run not in current]
         if not dry_run:
-            self._delete(expired)
+            self._delete(expired, errors, "reap")
+        elif errors:
+            runs = sorted({f"{each.environment} (run {each.run})" for each in expired})
+            raise CompoundError(f"would delete {', '.join(runs) or 'nothing'}", errors)
         return expired
 
     def attached(self) -> Environment:
@@ -181,15 +184,17 @@ class Pipeline:
             return
         raise ProvisionError(problem, where=run.environment, remedy="run `meshproof down FILE` first")
 
-    def _delete(self, resources: Iterable[ManagedResource], *earlier: ProvisionError) -> None:
-        errors = list(earlier)
-        for run_id in sorted({each.run for each in resources}):
+    def _delete(self, resources: Iterable[ManagedResource], earlier: list[ProvisionError], command: str) -> None:
+        errors, deleted = list(earlier), ""
+        for name, run_id in sorted({(each.environment, each.run) for each in resources}):
             try:
                 self.infrastructure.down(run_id)
+                deleted += f"deleted {name} (run {run_id})\n"
             except ProvisionError as error:
-                errors.append(error)
+                errors.append(CompoundError(f"{name} (run {run_id}) is not completely deleted", [error]))
         if errors:
-            raise CompoundError("resources are left, and may be billed; `meshproof down FILE` retries", errors)
+            summary = f"resources are left, and may be billed; `meshproof {command} FILE` retries"
+            raise CompoundError(deleted + summary, errors)
 
     def _clusters(self, hosts: Mapping[str, tuple[Host, ...]]) -> list[ClusterSpec]:
         no_snat = tuple(cidr for r in self.plan.regions for cidr in (*r.underlay_cidrs, *r.pod_cidrs, r.service_cidr))
@@ -224,3 +229,10 @@ class Pipeline:
         ]
         fixed = (regions, self.plan.cni.value, self.settings.distribution.value, self.settings.kubernetes_version)
         return hashlib.sha256(repr(fixed).encode()).hexdigest()
+
+
+def _partial_list(read: Callable[[], list[ManagedResource]]) -> tuple[list[ManagedResource], list[ProvisionError]]:
+    try:
+        return read(), []
+    except PartialListError as error:
+        return error.found, [error]

@@ -58,7 +58,7 @@ class ManagedResource:
 
 
 class PartialListError(CompoundError):
-    """Some regions could not be listed. `found` has the resources of the others."""
+    """Some regions could not be listed. `found` has the resources that were."""
 
     def __init__(self, error: ProvisionError, found: list[ManagedResource]) -> None:
         super().__init__("not every region could be listed", [error])

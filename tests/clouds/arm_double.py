@@ -19,6 +19,7 @@ SCOPE = f"/subscriptions/{SUBSCRIPTION}"
 GROUP, DEPLOYMENT = "Microsoft.Resources/resourceGroups", "Microsoft.Resources/deployments"
 VM, VNET = "Microsoft.Compute/virtualMachines", "Microsoft.Network/virtualNetworks"
 NIC, PUBLIC_IP = "Microsoft.Network/networkInterfaces", "Microsoft.Network/publicIPAddresses"
+DISK = "Microsoft.Compute/disks"
 PEERING = f"{VNET}/virtualNetworkPeerings"
 SUCCEEDED = {"provisioningState": "Succeeded"}
 SKU = {
@@ -78,7 +79,7 @@ class ArmDouble(CloudDouble):
         group, common = f"{SCOPE}/resourceGroups/foreign-{next(self.serial)}", {"location": "eastus", "tags": tags}
         self.put(group, common)
         space = {"addressSpace": {"addressPrefixes": ["10.1.0.0/16"]}, "subnets": []}
-        self.put(f"{group}/providers/{VNET}/foreign", common | {"properties": space})
+        self.put(f"{group}/providers/{VNET}/eastus", common | {"properties": space})
 
     def error(self, error):
         return reply({"error": {"code": error.code, "message": error.message}}, error.status, {"Retry-After": "0.01"})
@@ -128,7 +129,7 @@ class ArmDouble(CloudDouble):
 
     def _read(self, path, query):
         kind, last = type_of(path), path.rpartition("/")[2]
-        if kind.endswith(("/operations", "/operationStatuses")):
+        if kind.endswith(("/operations", "/DiskOperations", "/operationStatuses")):
             return self.operations[int(last)][0]
         if last == "skus":
             return {"value": [SKU]}
@@ -161,13 +162,14 @@ class ArmDouble(CloudDouble):
         self.operations.append(({"status": "Succeeded", **result}, output))
         namespace, query = type_of(path).split("/")[0], f"{len(self.operations) - 1}?api-version=2024-01-01"
         base = f"{self.url}{SCOPE}/providers/{namespace}/locations/eastus"
-        headers = {"Azure-AsyncOperation": f"{base}/operations/{query}"}
+        status = f"{base}/{'DiskOperations' if type_of(path) == DISK else 'operations'}/{query}"
+        headers = {"Azure-AsyncOperation": status}
         if body and type_of(path) == DEPLOYMENT:
             headers = {"Azure-AsyncOperation": f"{self.url}{path}/operationStatuses/{query}"}
         elif namespace == "Microsoft.Resources":
             headers = {"Location": f"{self.url}{SCOPE}/operationresults/{query}"}
         elif not body and namespace == "Microsoft.Compute":
-            headers["Location"] = f"{base}/operations/{query}&monitor=true"
+            headers["Location"] = f"{status}&monitor=true"
         elif not body:
             headers["Location"] = f"{base}/operationResults/{query}"
         return reply(body, 201 if body else 202, headers | {"Retry-After": "1"})
@@ -255,9 +257,10 @@ class ArmDouble(CloudDouble):
         elif kind == VM:
             resource.setdefault("power", "running")
             self._get(references(resource)[0])["properties"]["virtualMachine"] = {"id": path}
-            disk = path.replace("/virtualMachines/", "/disks/")
-            self._require(type_of(disk), "write")
-            self.store[disk.lower()] = {"id": disk, "type": type_of(disk), "managedBy": path}
+            name = properties["storageProfile"]["osDisk"].setdefault("name", f"{resource['name']}_OsDisk_1_0f")
+            disk = {"id": f"{parent_of(path)}/providers/{DISK}/{name}", "name": name, "location": resource["location"]}
+            self._require(DISK, "write")
+            self.store[disk["id"].lower()] = disk | {"type": DISK, "managedBy": path}
         elif kind == PEERING:
             other = self._other_end(resource)
             if "Disconnected" in (other.get("peeringState"), properties.get("peeringState")):
@@ -275,9 +278,13 @@ class ArmDouble(CloudDouble):
             user = VM if resource["type"] == NIC else NIC
             if any(path in references(each) for each in self.all(user)):
                 raise CloudApiError(400, "InUse", path)
+        if resource["type"] == DISK and resource["managedBy"].lower() in self.store:
+            raise CloudApiError(409, "OperationNotAllowed", f"{path} is attached")
         if resource["type"] == VM:
-            self._require("Microsoft.Compute/disks", "delete")
-            del self.store[path.replace("/virtualMachines/", "/disks/").lower()]
+            disk = resource["properties"]["storageProfile"]["osDisk"]
+            if disk["deleteOption"] == "Delete":
+                self._require(DISK, "delete")
+                del self.store[f"{parent_of(path)}/providers/{DISK}/{disk['name']}".lower()]
         if resource["type"] == PEERING:
             self._other_end(resource)["peeringState"] = "Disconnected"
         self.store = {key: each for key, each in self.store.items() if not f"{key}/".startswith(f"{path}/".lower())}

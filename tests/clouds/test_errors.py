@@ -1,10 +1,13 @@
 """Cloud API errors are retried, or reported with their step and cause; `up` then resumes."""
 
+from datetime import UTC, datetime, timedelta
+
 import pytest
 
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import provider_for
+from tests.clouds.arm_double import DISK, PUBLIC_IP, VM
 from tests.clouds.double import LOST, ApiFault
 
 CREATES = (
@@ -134,6 +137,48 @@ def test_down_continues_past_unavailable_region(site):
     site.double.faults = []
     site.provision("down")
     assert not site.double.inventory()
+
+
+@pytest.mark.parametrize("cloud", ["aws"])
+def test_reap_continues_past_unavailable_region(site):
+    site.provision("up")
+    site.double.faults, later = [ApiFault("us-east-1 ", "AuthFailure", 401)], datetime.now(UTC) + timedelta(hours=5)
+    assert "list resources (us-east-1)" in site.provision("reap", status=4)
+    with pytest.raises(ProvisionError, match=f"would delete {site.name}"):
+        site.pipeline.reap(later, dry_run=True)
+    site.assert_complete()
+    with pytest.raises(ProvisionError, match="us-east-1"):
+        site.pipeline.reap(later)
+    assert [len(site.double.instances(region)) for region in site.double.regions] == [1, 0, 0]
+
+
+@pytest.mark.parametrize("cloud", ["aws"])
+def test_reap_continues_past_failed_run_and_names_it(site):
+    for name in "ab":
+        tags = {"meshproof-environment": name, "meshproof-run": name, "meshproof-expires": "2001-01-01T00:00:00Z"}
+        site.double.add_foreign_network(tags)
+    site.double.faults = [ApiFault("DeleteVpc$", "UnauthorizedOperation", times=1)]
+    error = site.provision("reap", status=4)
+    assert site.double.inventory() == {"vpc": 1}
+    assert "meshproof down" not in error  # it would delete the file's environment, which has not expired
+    assert "a (run a) is not completely deleted" in error
+    assert "deleted b (run b)" in error
+
+
+@pytest.mark.usefixtures("no_quota_checks")
+def test_down_stops_the_bill_if_a_list_is_denied(site):
+    site.provision("up")
+    site.double.faults = [ApiFault("DescribeKeyPairs|GET .*/resources$", "AccessDenied", 403)]
+    site.provision("down", status=4)
+    assert not site.double.inventory().keys() & {"instance", "volume", "elastic-ip", VM, DISK, PUBLIC_IP}
+
+
+@pytest.mark.usefixtures("no_quota_checks")
+def test_down_names_machines_that_keep_running(site, cloud):
+    site.provision("up")
+    site.double.faults = [ApiFault("(Terminate|Stop)Instances|DELETE |POST ", "OperationNotPermitted")]
+    machine = site.double.instances("us-east-1")[0].id if cloud == "aws" else "virtualMachines/eastus-node-1"
+    assert f"STILL BILLED: {machine}" in site.provision("down", status=4)
 
 
 @pytest.mark.parametrize("kept", [False, True])

@@ -11,7 +11,7 @@ from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.verdict import Outcome
 from meshproof.provision.cloud.clients import query_cloud
 from meshproof.provision.errors import ProvisionError
-from tests.clouds.arm_double import GROUP, PUBLIC_IP, VM
+from tests.clouds.arm_double import DISK, GROUP, PUBLIC_IP, VM
 from tests.clouds.double import AZ_HOME, ApiFault
 from tests.unit.analysis.underlay.cloud_world import verdicts, world_of
 
@@ -125,9 +125,33 @@ def test_down_stops_the_bill_despite_obstacles_using_every_permission(site, clou
     assert site.double.used == site.double.granted
 
 
+@pytest.mark.parametrize("cloud", ["azure"])
+@pytest.mark.usefixtures("no_quota_checks")
+def test_down_keeps_foreign_resources_that_inherit_tags_or_are_attached(site):
+    site.provision("up")
+    [group] = site.double.all(GROUP)
+    inherited, attached = {"tags": group["tags"]}, {"managedBy": site.double.all(VM)[0]["id"]}
+    foreign = [
+        site.double.put(f"{group['id']}/providers/{name}", body | {"location": "eastus"})["id"]
+        for name, body in (
+            ("Microsoft.Storage/storageAccounts/backups", inherited),
+            (f"{PUBLIC_IP}/bastion", inherited),
+            (f"{DISK}/data", attached),
+        )
+    ]
+    error = site.provision("down", status=4)
+    assert all(each in error and each.lower() in site.double.store for each in foreign)
+    assert [site.double.inventory()[kind] for kind in (VM, DISK, PUBLIC_IP)] == [0, 1, 1]
+
+
 def _down_with_protected_instance(site):
     site.double.faults = [ApiFault("east-1 TerminateInstances", "OperationNotPermitted")]
-    assert "is stopped, but its volume and address are still billed" in site.provision("down", status=4)
+    [protected], [other] = map(site.double.instances, ("us-east-1", "us-east-2"))
+    for device in other.block_device_mapping.values():
+        device.delete_on_termination = False
+    expected = f"STILL BILLED: the volume and address of {protected.id}, which is stopped"
+    assert expected in site.provision("down", status=4)
+    assert site.double.inventory()["volume"] == 1
     assert (site.double.inventory()["instance"], site.double.stopped()) == (1, {"us-east-1": 1})
     site.double.faults = []
 
@@ -136,13 +160,14 @@ def _down_with_foreign_resource(site):
     """First with a lock on one VM, then without. The foreign resource is removed afterwards."""
     [group] = site.double.all(GROUP)
     foreign = site.double.put(f"{group['id']}/providers/Microsoft.Storage/storageAccounts/backups", {})
+    site.double.all(VM)[0]["properties"]["storageProfile"]["osDisk"]["deleteOption"] = "Detach"
     site.double.faults = [ApiFault("DELETE .*/virtualMachines/westus", "ScopeLocked", 409)]
-    assert "STILL BILLED: the disk of virtualMachines/westus-node-1" in site.provision("down", status=4)
+    assert "STILL BILLED: disks/westus-node-1, publicIPAddresses/westus-node-1\n" in site.provision("down", status=4)
     assert (site.double.inventory()[VM], site.double.stopped()) == (1, {"westus": 1})
     site.double.faults = []
     with pytest.raises(ProvisionError, match=r"(?s)addresses are deleted.*storageAccounts/backups"):
         site.pipeline.reap(datetime.now(UTC) + timedelta(hours=5))
-    assert not site.double.inventory().keys() & {VM, PUBLIC_IP, "Microsoft.Compute/disks"}
+    assert not site.double.inventory().keys() & {VM, PUBLIC_IP, DISK}
     del site.double.store[foreign["id"].lower()]
 
 

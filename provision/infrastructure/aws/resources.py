@@ -22,7 +22,7 @@ VISIBILITY_TIMEOUT = 30.0
 """Seconds to look for a resource after the response to its creation was lost."""
 
 _TERMINAL_STATES = ("terminated", "deleting", "deleted", "failed", "rejected", "expired")
-_IN_USE = "DependencyViolation|.*InUse|InvalidStateTransition|AuthFailure"
+_IN_USE = "DependencyViolation|.*InUse|IncorrectState|InvalidStateTransition|AuthFailure"
 """ReleaseAddress returns AuthFailure while the address is still being disassociated."""
 
 PROBE_PORTS = (20257, 20258)
@@ -84,13 +84,11 @@ def find(ec2: Ec2, kind: ResourceKind, run_id: str = "") -> list[Json]:
     ]
 
 
-def scan(ec2: Ec2, run_id: str = "") -> list[ManagedResource]:
-    """List the region's tagged resources of all kinds."""
-    return [
-        ManagedResource(ec2.region, kind.name, item[kind.id_field], tags_of(item), state_of(item))
-        for kind in (*WITH_INSTANCE, *DELETION_ORDER)
-        for item in find(ec2, kind, run_id)
-    ]
+def scan(ec2: Ec2, run_id: str = "") -> Iterator[ManagedResource]:
+    """Yield the region's tagged resources of all kinds, instances first."""
+    for kind in (*WITH_INSTANCE, *DELETION_ORDER):
+        for item in find(ec2, kind, run_id):
+            yield ManagedResource(ec2.region, kind.name, item[kind.id_field], tags_of(item), state_of(item))
 
 
 def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **parameters: Any) -> Json:
@@ -123,7 +121,7 @@ def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **para
 
 def delete_all(ec2: Ec2, run_id: str) -> None:
     """Delete the run's resources in the region, the billed ones first, and wait until a scan finds none."""
-    errors, terminated, kept = [], [], []
+    errors, terminated, billed = [], [], {}
     # One at a time: a protected instance would fail the call for all.
     for instance in (each["InstanceId"] for each in find(ec2, INSTANCE, run_id)):
         try:
@@ -131,25 +129,29 @@ def delete_all(ec2: Ec2, run_id: str) -> None:
             terminated.append(instance)
         except AwsError as error:
             errors.append(error)
-            kept.append(instance)
+            billed[instance] = f"{instance}, which could not be stopped either"
             with suppress(AwsError):
                 ec2.call("stop_instances", InstanceIds=[instance])
-                error.what += f"; {instance} is stopped, but its volume and address are still billed"
+                billed[instance] = f"the volume and address of {instance}, which is stopped"
     if terminated:
         ec2.wait_for_state(terminated, "terminated")
-    for kind in DELETION_ORDER:
+    for kind in (VOLUME, *DELETION_ORDER):
         for item in find(ec2, kind, run_id):
-            if item.get("InstanceId") in kept:
+            # A volume outlives its instance if someone detached it or cleared DeleteOnTermination.
+            if item.get("InstanceId") in billed or (kind is VOLUME and state_of(item) != "available"):
                 continue
             try:
                 _delete(ec2, kind, item)
             except AwsError as error:
                 errors.append(error)
-        if errors:  # later kinds cost nothing, and may depend on what is left
+                if kind in (VOLUME, ADDRESS):
+                    billed[item[kind.id_field]] = item[kind.id_field]
+        if errors and kind is not VOLUME:  # later kinds cost nothing, and may depend on what is left
+            errors[0].what += f"; STILL BILLED: {'; '.join(billed.values())}" if billed else ""
             raise errors[0]
 
     def all_deleted() -> bool:
-        remaining = scan(ec2, run_id)
+        remaining = list(scan(ec2, run_id))
         ec2.step.log(f"left: {', '.join(resource.id for resource in remaining) or 'nothing'}")
         return not remaining
 

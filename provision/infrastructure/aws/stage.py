@@ -65,7 +65,8 @@ class AwsInfrastructure:
 
         def scan(ec2: Ec2) -> None:
             ec2.require_account(self.settings.account)  # in each region, because any of them may be unavailable
-            listed[ec2.region] = resources.scan(ec2)
+            found = listed[ec2.region] = []
+            found += resources.scan(ec2)  # in place, to keep what was found before an error
 
         try:
             self._each_region("list resources", scan)

@@ -1,8 +1,8 @@
 """Provision Azure: one resource group per run, created by one ARM deployment and deleted as a unit."""
 
 import json
+import re
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -13,7 +13,7 @@ from meshproof.provision.cloud.azure import PROCESSES, Az
 from meshproof.provision.cloud.tags import RUN_TAG
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.environment.sections.provider import AzureSettings
-from meshproof.provision.errors import ProvisionError
+from meshproof.provision.errors import CompoundError, ProvisionError
 from meshproof.provision.infrastructure import (
     GIB,
     SSH_USER,
@@ -32,11 +32,9 @@ from meshproof.provision.steps import Step, StepRunner
 T = TypeVar("T")
 
 GROUP = "Microsoft.Resources/resourceGroups"
-_DELETE = {
-    VM: ("vm", "delete", "--yes"),
-    NIC: ("network", "nic", "delete"),
-    PUBLIC_IP: ("network", "public-ip", "delete"),
-}
+DISK = "Microsoft.Compute/disks"
+_NODE_RESOURCES = {VM: ("vm",), DISK: ("disk",), NIC: ("network", "nic"), PUBLIC_IP: ("network", "public-ip")}
+"""The az command group of each type, in the order of deletion."""
 _SIZE_NEEDS = {"CpuArchitectureType": "x64", "PremiumIO": "True", "HyperVGenerations": "V2"}
 """The capabilities of a VM size that the template's image and disk need."""
 
@@ -55,7 +53,7 @@ class AzureInfrastructure:
         """Count the planned resources by Resource Manager type."""
         regions, nodes = len(self.plan.regions), sum(region.node_count for region in self.plan.regions)
         networks = {GROUP: 1, NSG: regions, VNET: regions, PEERING: regions * (regions - 1)}
-        return networks | dict.fromkeys((PUBLIC_IP, NIC, VM, "Microsoft.Compute/disks"), nodes)
+        return networks | dict.fromkeys((PUBLIC_IP, NIC, VM, DISK), nodes)
 
     def resources(self) -> list[ManagedResource]:
         """Return the resource groups that carry our tags."""
@@ -86,7 +84,15 @@ class AzureInfrastructure:
 
     def down(self, run_id: str) -> None:
         """Delete the run's group; or only its billed resources, if it holds foreign ones or cannot be deleted."""
-        self.runner.run([self._step("delete resource group", partial(_delete, run_id))])
+        try:
+            self.runner.run([self._step("delete resource group", partial(_delete, run_id))])
+        except ProvisionError as error:
+            # A separate step, because the first one may have timed out.
+            try:
+                self.runner.run([self._step("delete billed resources", partial(_stop_billing, run_id))])
+            except ProvisionError as second:
+                raise CompoundError("the resource group is left, with billed resources", [error, second]) from error
+            raise CompoundError("the VMs, disks and public IP addresses are deleted", [error]) from error
 
     def _step(self, name: str, action: Callable[[Az], T], scope: str = "", timeout: float = 1800) -> Step[T]:
         return Step(name, scope, lambda step: action(Az(self.settings.subscription, step)), timeout)
@@ -152,58 +158,56 @@ def _groups(az: Az) -> list[ManagedResource]:
     ]
 
 
+def _group_names(run_id: str, az: Az) -> list[str]:
+    return [group.id for group in _groups(az) if group.run == run_id]
+
+
 def _delete(run_id: str, az: Az) -> None:
-    def remaining() -> list[str]:
-        return [group.id for group in _groups(az) if group.run == run_id]
-
-    for group in remaining():
+    for group in _group_names(run_id, az):
         contents = az("resource", "list", "--resource-group", group, ignore="ResourceGroupNotFound") or []
+        # By prefix, to include children such as a VM's extensions.
+        own = tuple(f"{each['id']}/".lower() for each in contents if _is_own(each, run_id))
+        if foreign := [each["id"] for each in contents if not f"{each['id']}/".lower().startswith(own)]:
+            raise ProvisionError(
+                f"resource group {group} is kept: it holds foreign resources",
+                observed=", ".join(foreign),
+                remedy=f"move them to another group, or delete everything with `az group delete --name {group}`",
+            )
+        az("group", "delete", "--name", group, "--yes", ignore="ResourceGroupNotFound")
+    az.step.wait_for("the resource group to disappear", lambda: not _group_names(run_id, az), interval=20)
+
+
+def _stop_billing(run_id: str, az: Az) -> None:
+    """Delete the nodes' resources and deallocate locked VMs. Raises `ProvisionError` if something billed is left."""
+
+    def remove(kind: str, resource: Json) -> None:
+        if not _is_own(resource, run_id):
+            raise ProvisionError("a foreign resource")
         try:
-            if unmanaged := _unmanaged_ids(contents, run_id):
-                raise ProvisionError(
-                    f"resource group {group} is kept: it holds resources without this run's tags",
-                    observed=", ".join(unmanaged),
-                    remedy=f"move them to another group, or delete everything with `az group delete --name {group}`",
-                )
-            az("group", "delete", "--name", group, "--yes", ignore="ResourceGroupNotFound")
-        except ProvisionError as error:
-            error.what += f"; {_stop_billing([each for each in contents if _is_tagged(each, run_id)], az)}"
-            raise
-    az.step.wait_for("the resource group to disappear", lambda: not remaining(), interval=20)
+            az(*_NODE_RESOURCES[kind], "delete", *(["--yes"] if kind in (VM, DISK) else []), "--ids", resource["id"])
+        except ProvisionError:
+            if kind != VM:
+                raise
+            az("vm", "deallocate", "--ids", resource["id"])  # only its disk and address are billed then
+
+    left = []
+    for group in _group_names(run_id, az):
+        for kind, command in _NODE_RESOURCES.items():
+            listed = az(*command, "list", "--resource-group", group)
+            outcomes = map_concurrently(partial(remove, kind), listed, limit=PROCESSES, catch=ProvisionError)
+            left += ["/".join(each["id"].split("/")[-2:]) for each, error in outcomes if error and kind != NIC]
+    if left:
+        raise ProvisionError(f"STILL BILLED: {', '.join(left)}", cause="they are locked, in use or foreign")
 
 
-def _stop_billing(resources: list[Json], az: Az) -> str:
-    """Delete the VMs with their disks, then NICs and public IPs; deallocate a VM that is locked. Return the outcome."""
-
-    def fails(*command: str) -> bool:
-        with suppress(ProvisionError):  # the step's log has the reason
-            az(*command)
-            return False
-        return True
-
-    def remove(kind: str, resource: str) -> str:
-        if not fails(*_DELETE[kind], "--ids", resource):
-            return ""
-        deallocated = kind == VM and not fails("vm", "deallocate", "--ids", resource)
-        return f"{'the disk of ' if deallocated else ''}{'/'.join(resource.split('/')[-2:])}"
-
-    left: list[str] = []
-    for kind in _DELETE:
-        ids = [each["id"] for each in resources if each["type"].lower() == kind.lower()]
-        outcomes = map_concurrently(partial(remove, kind), ids, limit=PROCESSES)
-        left += (outcome for _, outcome in outcomes if outcome and kind != NIC)
-    return f"STILL BILLED: {', '.join(left)}" if left else "its VMs, disks and public IP addresses are deleted"
-
-
-def _is_tagged(resource: Json, run_id: str) -> bool:
-    return (resource.get("tags") or {}).get(RUN_TAG) == run_id
-
-
-def _unmanaged_ids(contents: list[Json], run_id: str) -> list[str]:
-    """Return the ids of untagged resources, except children of tagged ones such as a VM's disk and extensions."""
-    tagged = tuple(f"{each['id']}/".lower() for each in contents if _is_tagged(each, run_id))
-    return [
-        each["id"]
-        for each in contents
-        if not any(f"{owner}/".lower().startswith(tagged) for owner in (each["id"], each.get("managedBy")))
-    ]
+def _is_own(resource: Json, run_id: str) -> bool:
+    """Return whether the template created it. Tags do not suffice: Azure Policy can copy the group's to anything."""
+    kind, tagged = resource["type"].lower(), (resource.get("tags") or {}).get(RUN_TAG) == run_id
+    if kind in (NSG.lower(), VNET.lower()):
+        return bool(tagged and resource["name"] == resource["location"])
+    if kind not in map(str.lower, _NODE_RESOURCES):
+        return False
+    # A template cannot tag a VM's OS disk.
+    return bool(
+        (tagged or kind == DISK.lower()) and re.fullmatch(rf"{resource['location']}-node-\d+", resource["name"])
+    )

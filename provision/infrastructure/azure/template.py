@@ -26,7 +26,7 @@ UBUNTU = {"publisher": "Canonical", "offer": "ubuntu-24_04-lts", "sku": "server"
 
 @dataclass(frozen=True)
 class ArmTemplate:
-    """Renders the template. Networks are named after their region; VMs, NICs and public IPs after their node."""
+    """Renders the template. Networks are named after their region; all other resources after their node."""
 
     plan: Plan
     settings: AzureSettings
@@ -105,6 +105,7 @@ class ArmTemplate:
         key = {"path": f"/home/{SSH_USER}/.ssh/authorized_keys", "keyData": self.run.public_key}
         linux = {"disablePasswordAuthentication": True, "ssh": {"publicKeys": [key]}}
         disk = {
+            "name": name,
             "createOption": "FromImage",
             "deleteOption": "Delete",
             "diskSizeGB": ceil(self.settings.disk / GIB),
