@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import CloudOutageSettings, Cni
 from meshproof.provision.addons.stage import (
-    check_addons,
-    check_node_counts,
+    check_design,
     install_addons,
     required_tools,
     with_database_access,
@@ -85,8 +84,7 @@ class Pipeline:
         stage_tools = {INFRASTRUCTURE: (), BOOTSTRAP: ("ssh",), ADDONS: ("ssh", *required_tools(self.environment))}
         require_tools((*self.infrastructure.tools, *stage_tools[until]))
         if until == ADDONS:
-            check_addons(self.environment)
-            check_node_counts(self.environment)
+            check_design(self.environment)
         run, existing = self.state.read_run(), self.resources()
         if others := {each.run for each in existing} - {run.id if run else ""}:
             raise ProvisionError(

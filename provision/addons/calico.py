@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
+from itertools import count
 
 from meshproof.model.plan import Plan, RegionPlan
 from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
@@ -36,7 +37,9 @@ def configure_bgp(cluster: AddonCluster) -> None:
     cluster.kubectl("label", "--overwrite", "node", *names, "=".join(_reflector_label(region)))
     # Peers first: a node leaves the mesh as soon as it has a cluster id, and Calico's API server is a pod.
     cluster.apply([*remote_networks(cluster.plan, region), *bgp_peers(installation, region)], served_by=API_SERVER)
-    cluster_id = region.cluster_id or _FIRST_CLUSTER_ID + cluster.plan.regions.index(region)
+    regions = cluster.plan.regions
+    candidates = (str(_FIRST_CLUSTER_ID + n) for n in count(regions.index(region), len(regions)))
+    cluster_id = region.cluster_id or next(each for each in candidates if each not in {r.cluster_id for r in regions})
     cluster.kubectl(
         "annotate", "--overwrite", "node", *names, f"projectcalico.org/RouteReflectorClusterID={cluster_id}"
     )

@@ -18,6 +18,7 @@ LABELS = {"k8s-app": "kube-dns"}
 NODE_PORT = 30053
 """Fixed, because other clusters' Corefiles name it."""
 
+CACHE_SECONDS = 10
 MAX_UPSTREAMS = 15
 """The limit of the forward plugin."""
 
@@ -49,7 +50,9 @@ def stub_zones(installation: Installation, region: RegionPlan) -> str:
     for other in plan.others(region.name):
         node_ports = " ".join(f"{node.address}:{NODE_PORT}" for node in installation.nodes[other.name][:MAX_UPSTREAMS])
         upstreams = other.dns_address if plan.services_routed else node_ports
-        blocks.append(f"{zone_of(plan, other.name)}:53 {{\n    errors\n    cache 10\n    forward . {upstreams}\n}}\n")
+        blocks.append(
+            f"{zone_of(plan, other.name)}:53 {{\n    errors\n    cache {CACHE_SECONDS}\n    forward . {upstreams}\n}}\n"
+        )
     return "".join(blocks)
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -19,6 +20,7 @@ from meshproof.provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERT
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.addons import Addon
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.pki import LIFETIME
 from meshproof.provision.steps import Step, StepContext, StepRunner, require_tools
 
 T = TypeVar("T")
@@ -26,7 +28,6 @@ T = TypeVar("T")
 STEP_TIMEOUT = 600
 """Seconds; most steps wait for image pulls."""
 
-_REDUNDANCY = "NET-ROUTE-004"
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _TUNNELS = {Cni.CALICO_BGP: (Encapsulation.IPIP,), Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE)}
 
@@ -49,8 +50,8 @@ def required_tools(environment: Environment) -> tuple[str, ...]:
     return ("kubectl", "helm") if {"cni", "cockroachdb"} & set(selected_addons(environment)) else ("kubectl",)
 
 
-def check_addons(environment: Environment) -> None:
-    """Raise `ProvisionError` if the design cannot be installed. Contacts no cluster."""
+def check_addons(environment: Environment, *, files: bool = True) -> None:
+    """Raise `ProvisionError` if the design cannot be installed or, with `files`, a file is unusable."""
     for addon, key, expected in _unsupported(environment):
         if addon in selected_addons(environment):
             raise ProvisionError(
@@ -61,23 +62,20 @@ def check_addons(environment: Environment) -> None:
             )
     settings = environment.addons
     for path in filter(None, (*settings.charts.values(), *settings.values.values(), settings.license_file)):
-        if not path.exists():
+        if files and not path.exists():
             raise ProvisionError(f"{path} does not exist", where="addons")
-    if settings.license_file:
+    if files and settings.license_file:
         cockroachdb.read_license(settings.license_file)
 
 
-def check_node_counts(environment: Environment) -> None:
-    """Raise `ProvisionError` if a planned region lacks a node for a database pod or a route reflector."""
+def check_design(environment: Environment, *, files: bool = True) -> None:
+    """Raise `ProvisionError` if new clusters could not run the add-ons, or would violate an unwaived requirement."""
+    check_addons(environment, files=files)
     plan = environment.plan()
-    waived = any(waiver.requirement == _REDUNDANCY for waiver in plan.waivers)
-    for region in plan.regions if "cni" in selected_addons(environment) and not waived else ():
-        if (len(region.route_reflector_nodes) or region.node_count) < calico.REFLECTORS:
-            raise ProvisionError(
-                f"a single route reflector or clustermesh-apiserver would violate {_REDUNDANCY}",
-                where=region.name,
-                remedy="raise node_count or list a second node in route_reflectors, or add a waiver",
-            )
+    waived = {waiver.requirement for waiver in plan.waivers if waiver.expiry >= datetime.now(UTC).date()}
+    for requirement, cause, remedy in _certain_violations(environment):
+        if requirement not in waived:
+            raise ProvisionError(f"{cause} would violate {requirement}", remedy=f"{remedy}, or add a waiver")
     replicas, smallest = database_of(plan).replicas, min(plan.regions, key=lambda region: region.node_count)
     if "cockroachdb" in selected_addons(environment) and replicas > smallest.node_count:
         raise ProvisionError(
@@ -185,6 +183,26 @@ def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[Clust
     return sorted(nodes, key=lambda node: (_CONTROL_PLANE not in node.labels, node.name))
 
 
+def _certain_violations(environment: Environment) -> Iterator[tuple[str, str, str]]:
+    """Yield (requirement, cause, remedy) for each violation that follows from the file alone."""
+    selected, budgets, database = selected_addons(environment), environment.budgets, environment.database
+    for region in environment.regions:
+        if "cni" in selected and (len(region.route_reflector_nodes) or region.node_count) < calico.REFLECTORS:
+            cause = f"a single route reflector or clustermesh-apiserver in {region.name}"
+            yield "NET-ROUTE-004", cause, "raise node_count or list a second node in route_reflectors"
+        if "dns" in selected and region.node_count < 2:
+            yield "NET-DNS-014", f"DNS servers on a single node in {region.name}", "raise node_count"
+        if environment.embedded_etcd and environment.cni is Cni.CILIUM_CLUSTERMESH and region.node_count < 3:
+            yield "MESH-CP-019", f"a single k3s server in {region.name}", "raise node_count to 3"
+    if database and "dns" in selected and budgets.dns_change.total_seconds() < dns.CACHE_SECONDS:
+        yield "NET-DNS-011", f"the DNS cache of {dns.CACHE_SECONDS} s", "raise budgets.dns_change"
+    if "cockroachdb" in selected and budgets.certificate >= LIFETIME:
+        yield "SEC-TLS-012", f"a CA that is valid for {LIFETIME.days} days", "lower budgets.certificate"
+    if database and "cockroachdb" not in (*selected, *environment.addons.skip):
+        cause = f"database.engine {database.engine}, which no add-on installs,"
+        yield "DB-FORM-004", cause, "install it yourself and list cockroachdb in addons.skip"
+
+
 def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
     """Yield (add-on, key, supported value) for each setting that an add-on cannot honor."""
     plan = environment.plan()
@@ -202,6 +220,10 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
             yield "cni", f"cni.{key}", "the default"
     if plan.cni is Cni.CALICO_BGP and any(region.block_size < 20 for region in plan.regions):
         yield "cni", "regions[].block_size", "20 to 32"
+    if plan.cni is Cni.CILIUM_CLUSTERMESH and any(region.block_size > 28 for region in plan.regions):
+        yield "cni", "regions[].block_size", "at most 28, because Cilium gives each node only one block"
+    if (plan.dns.namespace, plan.dns.deployment) != (dns.NAMESPACE, "coredns"):
+        yield "dns", "dns.namespace, dns.deployment", "the defaults"
     if any(region.node_local_dns for region in plan.regions):
         yield "dns", "regions[].node_local_dns", "unset"
     ends = [(DATABASE, region.name) for region in plan.regions]
@@ -221,11 +243,17 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         # The policy admits no label from every namespace, and a run takes a role only where the file places it.
         if role.name != DATABASE and not role.namespaces:
             yield "policy", f"policy.roles.{role.name}.namespace", "the namespaces of the role's pods"
+        if role.name == DATABASE and role.namespaces and {name for _, name in database.namespaces} - {*role.namespaces}:
+            yield "policy", "policy.roles.database.namespace", "unset, or the database's namespaces in all regions"
+        if role.name == DATABASE and role.service_account and role.service_account != database.service_account:
+            yield "cockroachdb", "policy.roles.database.service_account", f"unset, or {database.service_account}"
     if plan.uses_clusterset:
         yield "dns", "regions[].clusterset_id", "unset"
         yield "cockroachdb", "regions[].clusterset_id", "unset"
     elif len({database.zone(region.name) for region in plan.regions}) < len(plan.regions):
         yield "dns", "database.namespaces", "a different namespace in each region, or a different cluster_domain"
+    if not database.service[0].isalpha() or len(database.service) > 52:
+        yield "cockroachdb", "database.service", "a letter first, and at most the 52 characters of a StatefulSet's name"
     if database.public_service != f"{database.service}-public":
         yield "cockroachdb", "database.public_service", f"{database.service}-public"
     if database.certificate_folder != DatabasePlan.certificate_folder:

@@ -87,8 +87,8 @@ def _check_distribution(environment: Environment, provider: ProvisionedSettings)
             at: Location = ("regions", index, "route_reflectors", "nodes")
             yield Problem(at, "lists a node that will not exist", one_of(name, names), name)
     version = provider.kubernetes_version
-    if provider.distribution is Distribution.KUBEADM and tuple(map(int, version.split(".")[:2])) < (1, 31):
-        yield Problem(("provider", "kubernetes_version"), "is too old for kubeadm's v1beta4", "1.31 or later", version)
+    if tuple(map(int, version.split(".")[:2])) < (1, 31):
+        yield Problem(("provider", "kubernetes_version"), "is too old to provision", "1.31 or later", version)
 
 
 def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[Problem]:

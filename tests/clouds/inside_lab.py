@@ -84,12 +84,12 @@ def verify(file, *options):
 
 @pytest.fixture
 def design(monkeypatch, tmp_path):
-    """The lab's plan as the data of an environment file. The lab brings its own stub zones and policy."""
+    """The lab's plan as the data of an environment file. The lab brings its own stub zones, database and policy."""
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "home"))
     monkeypatch.setenv("PATH", str(ROOT / ".venv" / "bin"), prepend=":")
     return yaml.safe_load(Environment.from_plan(LAB.plan, provider=AttachSettings()).to_yaml()) | {
         "name": "e2e",
-        "addons": {"skip": ["dns", "policy"]},
+        "addons": {"skip": ["dns", "cockroachdb", "policy"]},
     }
 
 

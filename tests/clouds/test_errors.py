@@ -183,7 +183,8 @@ def test_down_names_machines_that_keep_running(site, cloud):
 
 @pytest.mark.parametrize("kept", [False, True])
 def test_ssh_timeout_deletes_only_temporary_environment(site, kept, tmp_path):
-    site.edit("addons", to={"skip": ["cni", "cockroachdb"]})
+    site.edit("addons", to={"skip": ["cni", "dns", "cockroachdb"]})
+    site.edit("provider", "distribution", to="kubeadm")  # k3s needs three nodes
     site.edit("provider", "ssh_timeout", to="1s")
     if kept:
         site.provision("up")

@@ -13,12 +13,12 @@ import click
 
 from meshproof.cli.output import echo_tables, json_option
 from meshproof.model.values import serialize_memory
-from meshproof.provision.addons.stage import check_addons, check_node_counts
+from meshproof.provision.addons.stage import check_design
 from meshproof.provision.cloud.tags import EXPIRES_TAG
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.sections.provider import CloudSettings
 from meshproof.provision.errors import CompoundError, ProvisionError
-from meshproof.provision.infrastructure.cost import describe_cost
+from meshproof.provision.infrastructure.cost import describe_cost, require_budget
 from meshproof.provision.outages.journaled import interrupt_on_termination
 from meshproof.provision.pipeline import ADDONS, Pipeline
 from meshproof.provision.provider import STAGES
@@ -30,8 +30,7 @@ from meshproof.provision.steps import ProgressLog
 def plan(file: str) -> None:
     """Show the resources that `up FILE` would create, and their estimated cost. Needs no credentials."""
     pipeline = _load_pipeline(file)
-    check_addons(pipeline.environment)
-    check_node_counts(pipeline.environment)
+    check_design(pipeline.environment)
     settings, planned = pipeline.settings, pipeline.plan
     fields = {
         "name": planned.name,
@@ -47,6 +46,8 @@ def plan(file: str) -> None:
         for each in planned.regions
     }
     echo_tables(fields, regions, pipeline.infrastructure.planned())
+    if isinstance(settings, CloudSettings):
+        require_budget(settings, pipeline.node_count)
 
 
 @click.command()

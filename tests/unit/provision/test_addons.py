@@ -72,6 +72,14 @@ def test_calico_objects_match_real_mesh(recorded):
     assert recorded["calico"].values(EAST, "calico")["installation"]["calicoNetwork"]["mtu"] == 1480
 
 
+def test_default_cluster_id_differs_from_declared_ones(tmp_path):
+    environment = sample("calico")
+    declared = zip(environment.regions, (None, "244.0.0.1", None), strict=True)
+    regions = tuple(replace(region, cluster_id=cluster_id) for region, cluster_id in declared)
+    calls = Recorder(replace(environment, regions=regions)).install(tmp_path).calls
+    assert len({call.line.rpartition("=")[2] for call in calls if "RouteReflectorClusterID" in call.line}) == 3
+
+
 def test_remote_pools_meet_their_requirement(recorded):
     plan = recorded["calico"].environment.plan()
     pools = [read_pool(r.name, each) for r in plan.regions for each in recorded["calico"].objects(r.name, "IPPool")]

@@ -14,7 +14,7 @@ from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import aws_calico, azure_cilium, kubeadm, topology_from_spec
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.plan import Cni
-from meshproof.provision.addons.stage import check_addons, check_node_counts, selected_addons
+from meshproof.provision.addons.stage import check_design, selected_addons
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.lab_options import IMAGES_VARIABLE
 from meshproof.provision.progress import NoProgress
@@ -68,8 +68,7 @@ def test_add_on_stage_accepts_the_lab(directory, build):
     settings = addons.settings(folder, topology, ("cni", "cockroachdb", "policy"))
     environment = replace(lab_environment(topology.profile), addons=settings)
 
-    check_addons(environment)
-    check_node_counts(environment)
+    check_design(environment)
     assert selected_addons(environment) == ["cni", "cockroachdb", "policy"]
     assert len(settings.charts) == 2
     kinds = [each["kind"] for each in workloads.objects(topology, topology.regions[0], [])]

@@ -68,6 +68,21 @@ def test_plans_samples(provider, line, capsys):
         ("azure", "ttl: 4h", "disk: 20Gi", "at least 30Gi"),
         ("azure", "  subscription:", "  #", "az account list"),
         ("azure", "vxlan", "none", "creates no pod routes"),
+        ("azure", "node_count: 3", "node_count: 2", "MESH-CP-019"),
+        ("azure", "node_count: 3", "node_count: 3\n    block_size: 30", "at most 28"),
+        ("azure", "ttl: 4h", "kubernetes_version: 1.20.0", "1.31 or later"),
+        ("azure", "dns:", "budgets: {certificate: 400d}\ndns:", "SEC-TLS-012"),
+        ("azure", "dns:", "budgets: {dns_change: 5s}\ndns:", "NET-DNS-011"),
+        ("azure", "dns: {", "dns: {namespace: dns, ", "dns.namespace"),
+        ("azure", "engine: cockroachdb", "engine: postgresql", "no add-on installs"),
+        ("azure", "engine: cockroachdb", "service: 1db", "a letter first"),
+        ("azure", "app=cockroachdb\n", "{label: app=db, namespace: eastus}\n", "roles.database.namespace"),
+        (
+            "azure",
+            "app=cockroachdb\n",
+            "{label: app=db, namespace: [eastus, westus, northeurope], service_account: other}\n",
+            "roles.database.service_account",
+        ),
         ("ssh", "10.0.1.11", "10.0.1.10", "used twice"),
         ("ssh", "10.0.1.11", "10.9.1.11", "outside node_cidr"),
         ("ssh", "node_count: 3", "node_count: 4", "differs from provider.hosts"),
@@ -78,7 +93,30 @@ def test_plans_samples(provider, line, capsys):
 def test_rejects_invalid_settings(provider, old, new, message, tmp_path, capsys):
     file = tmp_path / "mesh.yaml"
     file.write_text((SAMPLES / f"provision-{provider}.yaml").read_text().replace(old, new))
-    assert main(["plan", str(file)]) == 4
+    for command in ("plan", "validate"):
+        assert main([command, str(file)]) == 4
+        assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("waivers", "max_cost", "message"),
+    [
+        ({"NET-ROUTE-004": 2020, "NET-DNS-014": 2999}, 15, "NET-ROUTE-004"),
+        ({"NET-ROUTE-004": 2999}, 15, "NET-DNS-014"),
+        ({"NET-ROUTE-004": 2999, "NET-DNS-014": 2999}, 1, "max_cost"),
+        ({"NET-ROUTE-004": 2999, "NET-DNS-014": 2999}, 15, ""),
+    ],
+)
+def test_single_node_needs_current_waivers_and_a_budget(waivers, max_cost, message, tmp_path, capsys):
+    file, data = tmp_path / "mesh.yaml", yaml.safe_load((SAMPLES / "provision-aws.yaml").read_text())
+    data["regions"][0]["node_count"] = data["database"]["replicas"] = 1
+    data["provider"]["max_cost"] = max_cost
+    data["waivers"] = [
+        {"requirement": name, "object": "*", "reason": "a trial", "owner": "me", "expiry": f"{year}-01-01"}
+        for name, year in waivers.items()
+    ]
+    file.write_text(yaml.safe_dump(data))
+    assert main(["plan", str(file)]) == (4 if message else 0)
     assert message in capsys.readouterr().err
 
 
