@@ -27,7 +27,7 @@ ARNS = {
     "acl": f"{ACCOUNT}:network-acl",
     "pcx": f"{ACCOUNT}:vpc-peering-connection",
 }
-RESOURCE_ID = re.compile(r"(vpc|subnet|igw|rtb|sg|pcx|i|eipalloc|acl|ami)-[0-9a-f]+")
+RESOURCE_ID = re.compile(r"(vpc|subnet|igw|rtb|sg|pcx|i|eipalloc|acl|ami|vol)-[0-9a-f]+")
 
 
 class Ec2Double(CloudDouble):
