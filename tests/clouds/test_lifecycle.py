@@ -57,8 +57,6 @@ def test_provisioned_vpcs_conform_despite_unrelated_vpc_with_same_cidr(site, clo
     plan = site.pipeline.plan
     networks = query_cloud(cloud, plan.regions, provisioned=plan.name)
     judged = verdicts(replace(world_of(TOPOLOGIES[plan.profile]("demo")), plan=plan, networks=networks))
-    if cloud == "aws":  # without federation, no node connects to a remote API server
-        assert judged.pop("NET-UNDR-011").outcome is Outcome.NOT_APPLICABLE
     assert {name: verdict for name, verdict in judged.items() if verdict.outcome is not Outcome.MET} == {}
 
 
