@@ -103,10 +103,11 @@ class Requirement:
     higher_layer_effects: frozenset[str] = frozenset()
     direct_effects: frozenset[str] = frozenset()
 
-    def with_remedy(self, verdict: Verdict, cni: Cni) -> Verdict:
+    def with_remedy(self, verdict: Verdict, cni: Cni | None) -> Verdict:
         """Return the verdict, with this entry's remedy for that CNI if it is violated and its check gave none."""
         if verdict.outcome is Outcome.VIOLATED and not verdict.remedy:
-            return replace(verdict, remedy=f"{self.remedy} {self.cni_remedy.get(_cni_name(cni), '')}".rstrip())
+            specific = self.cni_remedy.get(_cni_name(cni), "") if cni else ""
+            return replace(verdict, remedy=f"{self.remedy} {specific}".rstrip())
         return verdict
 
     def skip_verdict(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:

@@ -201,11 +201,11 @@ requirements:
         is unknown.
     remedy: >-
       For a missing route, trace it from the CNI agent on the owning node to the affected node, and check the filters on
-      the way. For a wrong one, remove static or stale routes (`ip route show table all`). With native routing, point
-      the VPC route for each pod CIDR to its node.
+      the way. For a wrong one, remove static or stale routes (`ip route show table all`).
     cni_remedy:
       calico: Check the encapsulation of the remote CIDR's IPPool, and `keepOriginalNextHop`.
       cilium: Check `routing-mode` and `tunnel-protocol`.
+      native: Point the VPC route for each pod CIDR to its node.
     layer: fib
     per_path: true
     symptom_of: [route-loss]

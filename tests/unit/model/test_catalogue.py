@@ -143,6 +143,12 @@ def test_remedy_names_nothing_of_another_cni(catalogue, cni):
     }
     assert {name: text for name, text in remedies.items() if foreign.search(text)} == {}
     assert ("ipv4-native-routing-cidr" in remedies["NET-POD-004"]) == (cni is Cni.CILIUM_CLUSTERMESH)
+    assert ("VPC route" in remedies["NET-ROUTE-008"]) == (cni is Cni.NATIVE)
+
+
+def test_remedy_without_an_environment_assumes_no_cni(catalogue):
+    entry = catalogue.get("NET-ROUTE-008")
+    assert entry.with_remedy(Verdict(Outcome.VIOLATED, "", ""), None).remedy == entry.remedy
 
 
 def load(folder, entries, implies=None, **area):
