@@ -66,7 +66,8 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
     """
     command = [sys.executable, "-P", "-m", "pytest", str(_PACKAGE / "suites"), "-c", str(_PACKAGE / "pytest.ini")]
     command += ["-o", f"pythonpath={shlex.quote(str(_PACKAGE.parent))}"]  # this copy, also if it is not installed
-    command += ["-p", "meshproof.fixtures.plugin", "--brief"]  # only a clone has conftest.py
+    # pytest would load the conftest.py of every folder above an added suite, which belongs to other tests.
+    command += ["--noconftest", "-p", "meshproof.fixtures.plugin", "--brief"]
     command += [f"--suite={folder}" for folder in added_suites()]
     for name, given in options.items():
         flag = f"--{name.replace('_', '-')}"
