@@ -168,8 +168,9 @@ def aggregate_results(
     results: dict[str, list[CheckResult]] = {}
     for check in selected:
         if check.requirement is not None:
-            phases = phases_by_check.get(check.nodeid, [])
-            result = _merge_phases(check.nodeid, check.requirement, phases, lost.get(check.nodeid), problem)
+            entry = catalogue.get(check.requirement)
+            phases = phases_by_check.get(check.nodeid) or [_not_started(check, entry, fleet, problem)]
+            result = _merge_phases(check.nodeid, check.requirement, phases, lost.get(check.nodeid))
             results.setdefault(check.requirement, []).append(result)
     supplementary = {check.nodeid for check in selected if check.supplementary}
     partial = {
@@ -189,14 +190,18 @@ def aggregate_results(
     return RunResults(tuple(_with_causes(row, violated, nodes) for row in rows), find_root_cause(violated))
 
 
-def _merge_phases(
-    nodeid: str, requirement: str, phases: Sequence[CheckResult], lost: str | None, problem: str | None
-) -> CheckResult:
+def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
+    """A check that the plan or the flags rule out has the same verdict as in a complete run."""
+    reason = problem or "the run ended before this check"
+    result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False)
+    if fleet and (skip := entry.skip_verdict(fleet, check.needs)):
+        return replace(result, verdict=skip.outcome, reason=skip.observed, opt_in=skip.opt_in)
+    return result
+
+
+def _merge_phases(nodeid: str, requirement: str, phases: Sequence[CheckResult], lost: str | None) -> CheckResult:
     if lost is not None:
         return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0)
-    if not phases:
-        reason = problem or "the run ended before this check"
-        return CheckResult(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False)
     deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
     return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
 

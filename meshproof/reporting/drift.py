@@ -20,9 +20,10 @@ MAX_CANDIDATES = 50
 def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
     """Return the changes from one run to another."""
     old, new = _snapshot(before), _snapshot(after)
-    # Not selecting a requirement is no change.
-    omitted = {x.id for x in after.compliance.requirements if x.verdict is Outcome.NOT_COVERED and not x.in_scope}
-    drift = compare(replace(old, verdicts={**old.verdicts, **dict.fromkeys(omitted, Outcome.NOT_COVERED)}), new)
+    # Not checking a requirement is no change.
+    rows = after.compliance.requirements
+    omitted = {x.id: x.verdict for x in rows if x.unfinished or (x.verdict is Outcome.NOT_COVERED and not x.in_scope)}
+    drift = compare(replace(old, verdicts={**old.verdicts, **omitted}), new)
     changes, notes = drift.changes, list(drift.not_compared)
     for family in sorted(FAMILIES.keys() - old.facts.keys() - new.facts.keys()):
         if any(facts_file(run.folder / "facts", family).exists() for run in (before, after)):
@@ -35,7 +36,7 @@ def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
 
 def with_drift(run: FinishedRun) -> FinishedRun:
     """Add the changes since the latest comparable run in the same directory, if there is one."""
-    if run.compliance.run.problem and not any(row.verdict in DECIDED for row in run.compliance.requirements):
+    if not run.compliance.has_results:
         return run  # it ended before the first check
     skipped: list[str] = []
     for folder in _earlier_runs(run):
@@ -71,12 +72,12 @@ def _is_baseline(candidate: Compliance, current: Compliance) -> bool:
         and any(row.verdict in DECIDED for row in candidate.requirements)
         and (candidate.run.replay_of is None) == (current.run.replay_of is None)
         and set(candidate.gate.requested) == set(current.gate.requested)
-        and _unselected(candidate) <= _unselected(current)
+        and _unchecked(candidate) <= _unchecked(current)
     )
 
 
-def _unselected(compliance: Compliance) -> set[str]:
-    return {row.id for row in compliance.requirements if row.verdict is Outcome.NOT_COVERED}
+def _unchecked(compliance: Compliance) -> set[str]:
+    return {row.id for row in compliance.requirements if row.verdict is Outcome.NOT_COVERED or row.unfinished}
 
 
 def _snapshot(run: FinishedRun) -> Snapshot:

@@ -94,12 +94,12 @@ class Gate:
 
     @property
     def waiver_data(self) -> list[dict[str, str]]:
-        """The waivers as in compliance.json, each with its status. Those of unselected requirements are omitted."""
-        unselected = {row.requirement.id for row in self.results.with_outcome(Outcome.NOT_COVERED) if not row.checks}
+        """The waivers as in compliance.json, each with its status. Those whose checks did not run are omitted."""
+        checked = {check.requirement for row in self.results.rows for check in row.checks if check.started}
         return [
             asdict(waiver) | {"expiry": waiver.expiry.isoformat(), "status": self.status_of(waiver)}
             for waiver in self.waivers
-            if waiver.requirement not in unselected or waiver in self.expired
+            if waiver.requirement in checked or waiver in self.expired
         ]
 
     @property

@@ -141,6 +141,11 @@ class RequirementEntry(_Model):
     tests: tuple[CheckEntry, ...]
     evidence: tuple[EvidenceRecord, ...]
 
+    @property
+    def unfinished(self) -> bool:
+        """Whether it is inconclusive because the run ended before its checks did."""
+        return self.verdict is Outcome.INCONCLUSIVE and not self.repeat
+
 
 class RootCauseEntry(_Model):
     """The violation to fix first."""
@@ -228,6 +233,11 @@ class Compliance(_Model):
     def in_area(self, area: str) -> list[RequirementEntry]:
         """Return the entries of an area ("NET-ADDR"), in catalogue order."""
         return [row for row in self.requirements if row.area == area]
+
+    @property
+    def has_results(self) -> bool:
+        """Whether any check ended. None does after a failed setup or an empty selection."""
+        return any(row.repeat for row in self.requirements)
 
     @property
     def consequences(self) -> list[RequirementEntry]:
