@@ -48,7 +48,8 @@ def format_summary(
     result = compliance.gate.result
     replay, _, counts = compliance.summary.partition(f"{result}: ")
     origin, headline = (
-        textwrap.wrap(escape_controls(text), width, max_lines=2) for text in (replay, f"{result}: {counts}")
+        textwrap.wrap(escape_controls(text), width, max_lines=2, break_on_hyphens=False)
+        for text in (replay, f"{result}: {counts}")
     )
     fields = [
         *_diagnosis(compliance),
@@ -91,7 +92,8 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
     yield _Field("Root cause", [cause.observed], 3, 0, "red")
     yield _Field("  violates", [f"{row.id}{tolerated}, layer {cause.layer.label}"])
     yield _Field("  likely", [cause.text] if cause.text != cause.observed else [], 2, 1)
-    yield _Field("  confirm", (row.confirm or row.repeat).splitlines()[:1], 0)
+    # Unlike a command to confirm, another run is not read-only: it can inject an outage.
+    yield _Field("  confirm" if row.confirm else "  run again", (row.confirm or row.repeat).splitlines()[:1], 0)
     yield _Field("  remedy", [cause.remedy], 4, 1)
     if effects:
         areas = [area.name for area in compliance.areas if any(each.area == area.id for each in effects)]
@@ -104,6 +106,12 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
 
 
 def _coverage(compliance: Compliance) -> Iterator[_Field]:
+    selected = [row for row in compliance.requirements if row.tests]
+    if not compliance.run.problem and all(row.verdict is Outcome.NOT_APPLICABLE for row in selected):
+        reasons = grouped((f"not applicable: {row.reason}", row.id) for row in selected)
+        items = [_group(ids, reason) for reason, ids in reasons.items()]
+        yield _Field("Error", items or ["no check matches the selection"], 2, 0, "red")
+        return
     rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     yield _Field("Inconclusive", [_group(ids, reason) for reason, ids in reasons.items()], 2, 1, "yellow")
