@@ -1,7 +1,8 @@
 """The RTO, RPO and timeline of each outage."""
 
 from base64 import b64encode
-from dataclasses import dataclass
+from collections.abc import Collection
+from dataclasses import dataclass, replace
 
 from meshproof.analysis.history.anomaly import AnomalyKind
 from meshproof.model.fleet import OutageMode
@@ -12,6 +13,8 @@ from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, OutageEntry
 
 DURABILITY = "DB-SURV-005"
+REJOIN = "DB-SURV-004"
+FAILOVER = ("DB-SURV-001", "DB-SURV-002", "DB-SURV-007", "DB-SURV-008", "DB-SURV-009", "DB-SURV-011")
 
 MAX_EMBEDDED_BYTES = 700_000
 """For all timelines together. Further ones are only linked."""
@@ -42,6 +45,7 @@ class OutageRow:
     title: str
     rto: Cell | None
     rpo: Cell
+    rejoin: Cell
     timeline: str
 
 
@@ -49,7 +53,7 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
     """Return the outages: failures first, then by descending RTO."""
 
     def rank(outage: OutageEntry) -> tuple[bool, float]:
-        cells = _rto(outage), _rpo(run.compliance, outage)
+        cells = _rto(outage), _rpo(run.compliance, outage), _rejoin(run, outage)
         failed = outage.rejoined_s is None or any(cell and cell.status == "failed" for cell in cells)
         return failed, max((each.rto_s for each in outage.service if each.budget_s is not None), default=0)
 
@@ -59,8 +63,25 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
         size += len(timeline)
         title = TITLES[OutageMode(outage.mode)].format(format_list(outage.lost))
         embedded = timeline if size <= MAX_EMBEDDED_BYTES else ""
-        rows.append(OutageRow(outage, title, _rto(outage), _rpo(run.compliance, outage), embedded))
+        rto = _rto(outage)
+        if rto and rto.status == "ok" and _verdicts_about(run.compliance, outage, FAILOVER):
+            rto = replace(rto, status="neutral")  # as after a partition that leaked
+        rows.append(OutageRow(outage, title, rto, _rpo(run.compliance, outage), _rejoin(run, outage), embedded))
     return rows
+
+
+def _verdicts_about(compliance: Compliance, outage: OutageEntry, ids: Collection[str]) -> set[Outcome]:
+    """Return the verdicts of those requirements that have a finding about the outage."""
+    rows = (row for row in compliance.requirements if row.id in ids)
+    return {row.verdict for row in rows if any(each.partition(": ")[0] == outage.name for each in row.objects)}
+
+
+def _rejoin(run: FinishedRun, outage: OutageEntry) -> Cell:
+    violated = Outcome.VIOLATED in _verdicts_about(run.compliance, outage, [REJOIN])
+    if outage.rejoined_s is None:
+        return Cell("failed", "not reached") if violated else Cell("unknown", "not observed")
+    late = violated and run.fleet and outage.rejoined_s > run.fleet.plan.budgets.rejoin.total_seconds()
+    return Cell("failed" if late else "neutral", f"after {outage.rejoined_s:.1f} s")
 
 
 def _timeline(run: FinishedRun, outage: OutageEntry) -> str:

@@ -23,7 +23,7 @@ from meshproof.reporting.html.matrices import (
     format_milliseconds,
     place_regions,
 )
-from meshproof.reporting.html.outages import OutageRow, outage_rows
+from meshproof.reporting.html.outages import FAILOVER, OutageRow, outage_rows
 from meshproof.reporting.html.policy import access_rows, database_ports
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, RequirementEntry, format_counts
@@ -35,6 +35,7 @@ MAX_TEXT = 700
 """Characters of one value from a cluster. compliance.json has the complete text."""
 
 EVALUATED_BY = {
+    "rto": FAILOVER,
     "survival": ("DB-SURV-012",),
     "ports": ("NET-POL-011", "NET-POL-007"),
     "latency": ("NET-POD-017", "NET-POD-012"),
@@ -114,12 +115,12 @@ def deciding_requirement(compliance: Compliance, figure: str) -> RequirementEntr
 
 def key_figures(run: FinishedRun, plan: Plan, outages: Sequence[OutageRow]) -> list[tuple[str, str, Cell]]:
     """Return the label, the link target and the value of each figure."""
-    figures = [
-        ("Worst RTO", "outages", _worst([row.rto for row in outages if row.rto])),
-        ("RPO", "outages", _worst([row.rpo for row in outages])),
-    ]
+    rto, row = _worst([each.rto for each in outages if each.rto]), deciding_requirement(run.compliance, "rto")
+    if row and row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and rto.status != "failed":
+        rto = Cell(_STATUSES[row.verdict], rto.text, f"{row.verdict.value}: {row.reason}")
+    figures = [("Worst RTO", "outages", rto), ("RPO", "outages", _worst([each.rpo for each in outages]))]
     for label, name, (text, detail) in (
-        ("Survive the loss of any region", "survival", _survival(run.compliance)),
+        ("Predicted to survive a region loss", "survival", _survival(run.compliance)),
         ("Open ports of the database pods", "ports", _ports(plan, run.facts("enforcement", Enforcement))),
         ("Highest median RTT", "latency", _rtt(plan, run.facts("performance", PathPerformance))),
         ("First expiry of a database certificate", "expiry", _expiry(run.facts("tls", Tls))),
@@ -135,7 +136,7 @@ def _worst(cells: Sequence[Cell]) -> Cell:
     """`cells` are in descending order of RTO."""
     if not cells:
         return Cell("neutral", "not measured", "no outage was recorded")
-    cell = min(cells, key=lambda each: ("failed", "unknown", "ok").index(each.status))
+    cell = min(cells, key=lambda each: (each.status != "failed", each.status != "unknown"))
     return Cell(cell.status, cell.text, "; ".join(filter(None, (cell.detail, pluralize(len(cells), "outage")))))
 
 

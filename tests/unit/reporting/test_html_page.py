@@ -71,7 +71,7 @@ def test_no_figure_is_marked_healthy_against_its_verdict(browser, tmp_path):
     assert {name for names in EVALUATED_BY.values() for name in names} <= set(IDS)
     browser.open(write_page(finished_run(tmp_path, {names[0]: "too slow" for names in EVALUATED_BY.values()})))
     assert browser.texts("#figures .ok, #regions-latency .ok, #regions-mtu .ok, #nodes-latency") == []
-    assert len(browser.texts("#figures .failed")) == 4
+    assert len(browser.texts("#figures .failed")) == 5
 
 
 def test_search_filter_and_links(browser, red):

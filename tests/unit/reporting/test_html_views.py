@@ -8,6 +8,7 @@ from meshproof.model.facts import Enforcement, Mtu, PathPerformance, ProbeOutcom
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html import outages
 from meshproof.reporting.html.matrices import MAX_ROWS, Cell, build_links, build_matrices
+from meshproof.reporting.html.page import key_figures
 from meshproof.reporting.html.policy import access_rows
 from meshproof.storage.facts import facts_file, read_facts
 from tests.unit.analysis.survival.outage_samples import UNTIL_HEALED, outage
@@ -101,3 +102,23 @@ def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
     monkeypatch.setattr(outages, "MAX_EMBEDDED_BYTES", 100)
     (row,) = outages.outage_rows(finished_run(tmp_path, {"DB-SURV-005": f"{record.name}: {anomaly}"}, outage=record))
     assert (row.rto.status, row.rto.text[0], row.rpo.text, row.timeline) == ("failed", "≥", rpo, "")
+
+
+def test_outage_figures_agree_with_the_verdicts(tmp_path):
+    record = outage()
+    run = finished_run(tmp_path, outage=record)
+
+    def marks(requirement, verdict, subject, **measured):
+        update = {"verdict": verdict, "objects": (subject,)}
+        rows = [x.model_copy(update=update) if x.id == requirement else x for x in run.compliance.requirements]
+        entries = [each.model_copy(update=measured) for each in run.compliance.outages]
+        changed = replace(run, compliance=run.compliance.model_copy(update={"requirements": rows, "outages": entries}))
+        (row,) = outages.outage_rows(changed)
+        return key_figures(changed, PLAN, [row])[0][2].status, row.rto.status, row.rejoin.status
+
+    assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, record.name) == ("unknown", "neutral", "neutral")
+    assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, "another-outage") == ("unknown", "ok", "neutral")
+    assert marks("DB-SURV-001", Outcome.VIOLATED, f"{record.name}: canary") == ("failed", "neutral", "neutral")
+    assert marks("DB-SURV-004", Outcome.INCONCLUSIVE, record.name, rejoined_s=None) == ("ok", "ok", "unknown")
+    for seconds in (None, 9999):
+        assert marks("DB-SURV-004", Outcome.VIOLATED, record.name, rejoined_s=seconds) == ("ok", "ok", "failed")
