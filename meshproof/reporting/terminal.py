@@ -111,7 +111,6 @@ def _coverage(compliance: Compliance) -> Iterator[_Field]:
         reasons = grouped((f"not applicable: {row.reason}", row.id) for row in selected)
         items = [_group(ids, reason) for reason, ids in reasons.items()]
         yield _Field("Error", items or ["no check matches the selection"], 2, 0, "red")
-        return
     rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     yield _Field("Inconclusive", [_group(ids, reason) for reason, ids in reasons.items()], 2, 1, "yellow")
