@@ -67,7 +67,8 @@ def _check_roles(policy: PolicyPlan, *, for_database: bool) -> Iterator[Problem]
             f"lacks {DATABASE}, the role that the policy protects",
             f"{DATABASE} in place of {suggestion}"
             if suggestion
-            else f"{DATABASE}: app=cockroachdb, or the label of your pods",
+            else f"{DATABASE}: app=cockroachdb, or the label of your pods; "
+            "connections without a database belong in the section flows",
             ", ".join(roles) or None,
         )
     earlier: list[PolicyRole] = []

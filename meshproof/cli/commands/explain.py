@@ -19,16 +19,17 @@ def _complete(_context: click.Context, _parameter: click.Parameter, prefix: str)
 def explain(words: tuple[str, ...]) -> None:
     """Show how a requirement (NET-ADDR-005) is verified and what to do if it is violated.
 
-    With an area (NET-ADDR), words of a title (bgp) or no argument, list the requirements.
+    With an area (NET-ADDR), search words (bgp) or no argument, list the requirements.
     """
     catalogue = load_catalogue()
     try:
         selected = catalogue.select(word.upper() for word in words)
     except CatalogueError as error:
         wanted = " ".join(words).lower().split()
-        selected = tuple(each for each in catalogue.requirements if all(x in each.title.lower() for x in wanted))
+        pages = [each for each in catalogue.requirements if all(x in requirement_page(each).lower() for x in wanted)]
+        selected = tuple([each for each in pages if all(x in each.title.lower() for x in wanted)] or pages)
         if not selected:
-            raise click.UsageError(f"no title matches, and {error}") from error
+            raise click.UsageError(f"no description matches, and {error}") from error
     if len(selected) > 1:
         click.echo("\n".join(f"{each.id:<14} {each.title}" for each in selected))
     elif sys.stdout.isatty():

@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from meshproof.cli.pytest_runner import OUTAGE_OPTIONS, PASS_THROUGH, REPORT_OPTIONS, exec_pytest
+from meshproof.model.suggestions import did_you_mean
 
 RECORDING = Path(__file__).parents[2] / "demo"
 
@@ -34,7 +35,9 @@ def run(arguments: tuple[str, ...], env: str | None, **options: Any) -> None:
         elif options["rerun_failed"] and not Path(options["rerun_failed"]).is_dir():  # FILE was parsed as its RUN
             env, options["rerun_failed"] = options["rerun_failed"], ""
         else:
-            raise click.UsageError("Name an environment file or lab:PROFILE, before any pytest option.")
+            known = [name for option in run.params for name in option.opts if name.startswith("--")]
+            hint = did_you_mean(arguments[0].partition("=")[0], known) if arguments else ""
+            raise click.UsageError(f"Name an environment file or lab:PROFILE, before any pytest option{hint or '.'}")
     exec_pytest({"env": env, **options}, arguments)
 
 

@@ -94,6 +94,8 @@ def test_rerun_failed_does_not_take_the_environment_for_a_run(arguments, environ
         (["explain", "net-addr-005"], 0, "# NET-ADDR-005"),
         (["explain", "NET-ADDR"], 0, "NET-ADDR-002"),
         (["explain", "bgp"], 0, "NET-ROUTE-"),
+        (["explain", "wireguard"], 0, "NET-ROUTE-008"),
+        (["run", "--requirment", "NET-POD", MINIMAL], 4, "did you mean '--requirement'?"),
         (["explain", "ipam", "ROUTE"], 0, "NET-ROUTE-008"),
         (["explain", "NET-ADR-003"], 4, "did you mean"),
         (["explain", "net-dns-1"], 4, "did you mean 'NET-DNS-001'"),

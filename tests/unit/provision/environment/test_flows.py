@@ -82,3 +82,8 @@ def test_probe_rejects_bad_arguments_before_it_connects(load, monkeypatch, capsy
     monkeypatch.setattr("meshproof.cli.commands.probe.load_environment", lambda _file: environment)
     assert main(["probe", "env.yaml", source, target]) == 4
     assert message in capsys.readouterr().err
+
+
+def test_a_policy_without_roles_points_to_flows(load):
+    with pytest.raises(EnvironmentFileError, match="belong in the section flows"):
+        load(policy={"allow": [{"from": "web", "to": "api", "ports": [5432]}]})
