@@ -269,6 +269,7 @@ _CONNECTION_ERRORS = {
     "name not resolved": re.compile(r"resolve|name resolution|name or service|getaddrinfo", re.I),
     "host unreachable": re.compile(r"no route to host|unreachable", re.I),
     "certificate not trusted": re.compile(r"certificate|verify"),
+    "exec stream failed": re.compile(r"the exec stream"),
 }
 """Connection errors in order of precedence: a multi-host connection attempt reports one error per host."""
 

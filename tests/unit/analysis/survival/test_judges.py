@@ -248,6 +248,7 @@ def test_precondition_failures_are_not_errors():
         ),
         ("", "a: Temporary failure in name resolution", "name not resolved"),
         ("", "a: No route to host", "host unreachable"),
+        ("", "a: the exec stream to east failed: no such container", "exec stream failed"),
         ("", "unrecognized driver error text is truncated", "unrecognized driver error text"),
     ],
 )
