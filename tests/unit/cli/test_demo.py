@@ -25,6 +25,7 @@ def test_names_the_rejected_route(tmp_path):
     answer = [
         "FAILED: *",
         "Root cause *node-2 -> 192.168.64.128/26*no route",
+        "  violates *layer rib (routes *",
         "  likely *filter*",
         "  confirm *kubectl *",
     ]
@@ -32,6 +33,7 @@ def test_names_the_rejected_route(tmp_path):
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert report["root_cause"]["requirement"] == "NET-ROUTE-008"
+    assert report["summary"].endswith(next(line for line in lines if line.startswith("FAILED: "))), "on one line"
     predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))
     assert predicted.counts["not-applicable"] == report["counts"]["not-applicable"], "`doctor` counts as a run does"
     stale = [

@@ -2,6 +2,7 @@
 
 import time
 from contextlib import closing
+from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -13,6 +14,9 @@ from meshproof.kube.errors import ApiError, ApiUnreachable, DeadlineExceeded, Ex
 from meshproof.kube.retries import ATTEMPTS, RequestPolicy
 from meshproof.model.verdict import GapReason
 from meshproof.probes.runtime.agent_client import run_agent
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.providers.attach import cluster_handles
+from tests.paths import ROOT
 
 PODS = "/api/v1/namespaces/a/pods"
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
@@ -107,6 +111,16 @@ def test_truncated_exec_is_retried_if_read_only(api, cluster, read_only, execs):
     with pytest.raises(ExecFailed, match="incomplete output"):
         cluster.exec("a", "b", ["sh", "-c", "echo one; echo two"], read_only=read_only)
     assert len(api.execs) == execs
+
+
+def test_the_file_sets_the_timeout_of_execs(api, waits, tmp_path):
+    path = tmp_path / "prod.yaml"
+    path.write_text((ROOT / "examples/environments/minimal.yaml").read_text() + "probes: {request_timeout: 55s}")
+    timeout = cluster_handles(load_environment(path, kubeconfigs=False))[0].request_timeout
+    api.exec_status, api.headers = 429, {"Retry-After": "20"}
+    with closing(Cluster(replace(api.handle(tmp_path), request_timeout=timeout))) as cluster, pytest.raises(ExecFailed):
+        cluster.exec("a", "b", ["true"])
+    assert list(map(int, waits)) == [20, 20, 20]
 
 
 def test_slow_exec_is_retried():
