@@ -225,11 +225,11 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
 @requirement("MESH-CP-013")
 def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that the Cluster Mesh kvstore does not use the ports of k3s' embedded etcd (MESH-CP-013)."""
-    nodes = planned_nodes(plan, inventory)
-    members = {(node.region, node.name): node for node in nodes if node.label(ETCD_ROLE) is not None}
     expected = "only Kubernetes' etcd uses TCP 2379 and 2380 on etcd nodes"
     if not plan.has_embedded_etcd:
         return not_applicable(expected, _NO_EMBEDDED_ETCD)
+    nodes = planned_nodes(plan, inventory)
+    members = {(node.region, node.name): node for node in nodes if node.label(ETCD_ROLE) is not None}
     violations = [
         Finding(
             f"pod {pod.namespace}/{pod.name} on " + NodeRef(pod.region, pod.node),
@@ -272,10 +272,10 @@ def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Fed
 @requirement("MESH-CP-019")
 def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that all k3s servers are etcd voters and that quorum survives the loss of one (MESH-CP-019)."""
-    nodes = planned_nodes(plan, inventory)
     expected = "all k3s servers are voting etcd members, and quorum survives the loss of one"
     if not plan.has_embedded_etcd:
         return not_applicable(expected, _NO_EMBEDDED_ETCD)
+    nodes = planned_nodes(plan, inventory)
     violations: list[Finding] = []
     gaps = gap_findings(inventory.gaps) + missing_region_gaps(plan, (node.region for node in nodes), "its nodes")
     examined = 0
