@@ -91,13 +91,13 @@ def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement:
     """Verify that each declared client role reaches the database (NET-POL-012)."""
     intent = intent_of(plan)
     sources = [role.name for role in intent.roles if role.name != DATABASE]
+    if not any(_declared_ports(plan, source, DATABASE) for source in sources):
+        return not_applicable("declared clients reach the database", "policy.allow declares no clients of the database")
     required: dict[Hashable, str] = {
         (source, key): name if _has_test_pods(plan, source) else f"{name} (needs probes.workload_access)"
         for source in sources
         for key, name in _describe_required(_client_ports(plan, policies, source), source, DATABASE).items()
     }
-    if not any(_declared_ports(plan, source, DATABASE) for source in sources):
-        return not_applicable("declared clients reach the database", "policy.allow declares no clients of the database")
     return check_allowed(
         plan,
         policies,

@@ -94,3 +94,10 @@ def test_requirements_above_the_tier_name_it_and_pass_the_gate():
         assert {gate.results.row(each).reason for each in ids} == {f"needs {step}"}
     tiers = {each: tier for tier, ids in added.items() for each in ids}
     assert [tiers[each] for each in ("NET-POD-002", "NET-ROUTE-008", "SEC-TLS-008")] == list(Tier)[1:4]
+
+
+def test_a_policy_without_clients_needs_no_check_of_them():
+    fleet = fleet_of("aws-calico")
+    allow = tuple(flow for flow in fleet.plan.policy.allow if flow.source == "database")
+    plan = replace(fleet.plan, policy=replace(fleet.plan.policy, all_flows=allow))
+    assert predict_coverage(replace(fleet, plan=plan)).row("NET-POL-012").verdict is Outcome.NOT_APPLICABLE
