@@ -49,6 +49,7 @@ def test_first_screen_and_sections(browser, red):
     browser.open(red)
     assert browser.texts("h1 strong, #cause .lead") == ["FAILED", "us-east-1-node-1 -> 192.168.64.0/26"]
     assert browser.texts("#cause .command")[0].startswith("kubectl --context us-east-1 ")
+    assert MARKUP[:30] in browser.texts("#cause details")[0], "a consequence is listed with its observation"
     assert browser.texts("#changes p") == ["1 change since run-0 (routes 1)"]
     assert browser.evaluate("document.querySelector('.overview').getBoundingClientRect().bottom <= innerHeight")
     assert browser.texts("#topology svg .failed") == ["✕ Pods"]
@@ -71,7 +72,7 @@ def test_no_figure_is_marked_healthy_against_its_verdict(browser, tmp_path):
     assert {name for names in EVALUATED_BY.values() for name in names} <= set(IDS)
     browser.open(write_page(finished_run(tmp_path, {names[0]: "too slow" for names in EVALUATED_BY.values()})))
     assert browser.texts("#figures .ok, #regions-latency .ok, #regions-mtu .ok, #nodes-latency") == []
-    assert len(browser.texts("#figures .failed")) == 4
+    assert len(browser.texts("#figures .failed")) == 5
 
 
 def test_search_filter_and_links(browser, red):
