@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.placement import MIN_REGIONS
 from meshproof.model.cidr import covers
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.formatting import format_list
@@ -196,6 +197,8 @@ def _certain_violations(environment: Environment) -> Iterator[tuple[str, str, st
             yield "MESH-CP-019", f"a single k3s server in {region.name}", "raise node_count to 3"
     if database and "dns" in selected and budgets.dns_change.total_seconds() < dns.CACHE_SECONDS:
         yield "NET-DNS-011", f"the DNS cache of {dns.CACHE_SECONDS} s", "raise budgets.dns_change"
+    if "cockroachdb" in selected and len(environment.regions) < MIN_REGIONS:
+        yield "DB-FORM-014", "a majority of each range's replicas in one region", f"use {MIN_REGIONS} regions"
     if "cockroachdb" in selected and budgets.certificate >= LIFETIME:
         yield "SEC-TLS-012", f"a CA that is valid for {LIFETIME.days} days", "lower budgets.certificate"
     if database and "cockroachdb" not in (*selected, *environment.addons.skip):

@@ -187,3 +187,14 @@ def test_security_group_meets_the_requirements(cni):
         rules = tuple(map(observed, ingress_rules(world.plan, region)))
         world = world.rules(region.name, lambda _, rules=rules: rules)
     assert violated(world) == set()
+
+
+def test_two_regions_are_refused_only_with_cockroachdb(tmp_path, capsys):
+    file, data = tmp_path / "mesh.yaml", yaml.safe_load((SAMPLES / "provision-aws.yaml").read_text())
+    data["regions"].pop()
+    file.write_text(yaml.safe_dump(data))
+    assert main(["plan", str(file)]) == 4
+    assert "would violate DB-FORM-014" in capsys.readouterr().err
+    del data["database"], data["policy"]
+    file.write_text(yaml.safe_dump(data))
+    assert main(["plan", str(file)]) == 0
