@@ -52,6 +52,7 @@ def format_summary(
         for text in (replay, f"{result}: {counts}")
     )
     fields = [
+        _Field("Gate", [_gate_note(compliance)]),
         *_diagnosis(compliance),
         *_coverage(compliance),
         _Field("Left behind", compliance.run.left_behind or ["nothing"] * (result == "INTERRUPTED"), 0, 0, "yellow"),
@@ -81,6 +82,16 @@ def _render(field: _Field, width: int) -> Iterator[tuple[str, str]]:
         for text in wrapper.wrap(item) if field.rows else [item]:
             yield label.ljust(_INDENT), text
             label = ""
+
+
+def _gate_note(compliance: Compliance) -> str:
+    """Return what decided the exit code, if the result and the root cause do not say so."""
+    gate, cause = compliance.gate, compliance.root_cause
+    if gate.result == "INCOMPLETE" and (cause or not gate.filters):
+        return "passed, with exit code 0"
+    if gate.result == "FAILED" and gate.blocking and not (cause and cause.requirement in gate.blocking):
+        return "" if compliance.run.problem else f"failed because of {format_list(gate.blocking)}"
+    return ""
 
 
 def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
