@@ -9,6 +9,7 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering.source import Source
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Fleet
+from meshproof.model.verdict import GapReason
 from meshproof.provision.progress import Progress
 from meshproof.storage.facts import RECORDED, facts_file
 from meshproof.storage.files import write_files, write_text
@@ -66,7 +67,7 @@ class Recording:
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Raise RequirementInconclusive: this is only called for a family that was not recorded."""
-        raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts")
+        raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts", GapReason.UNRECORDED)
 
 
 def record(run: Run, fleet: Fleet, folder: Path) -> None:

@@ -25,12 +25,14 @@ class Outcome(str, Enum):
 
 
 class GapReason(str, Enum):
-    """Why a fact is missing, if access to a cluster failed. Other gaps have none: a violation can explain them."""
+    """Why a fact is missing, if the network is not the cause. Other gaps have none: a violation can explain them."""
 
     FORBIDDEN = "forbidden"
     """The Kubernetes API denied a request. The requirement is not tested, rather than inconclusive."""
     UNOBSERVED = "unobserved"
     """An API or exec request failed despite retries, which says nothing about the network under test."""
+    UNRECORDED = "unrecorded"
+    """A replay needs facts that its recording lacks."""
 
 
 @dataclass(frozen=True)

@@ -242,9 +242,9 @@ def _as_violation(row: RequirementResult, nodes: Collection[Place]) -> Violation
 
 
 def _with_causes(row: RequirementResult, violated: Sequence[Violation], nodes: Collection[Place]) -> RequirementResult:
-    if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) or row.unobserved:
+    if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return row
-    if row.deciding_check and not row.deciding_check.started:
+    if (check := row.deciding_check) and (check.gap_reason or not check.started):
         return row
     causes = find_causes(_as_violation(row, nodes), violated)
     return replace(row, follows_from=causes)

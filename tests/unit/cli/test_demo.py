@@ -49,3 +49,11 @@ def test_rejected_option_gets_one_line_of_advice(option, advice):
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     [line] = result.stderr.strip().splitlines()
     assert (result.returncode, line.endswith(advice)) == (4, True)
+
+
+def test_the_route_does_not_explain_an_outage_that_was_not_recorded(tmp_path):
+    selection = ["--requirement=NET-ROUTE-008", "--requirement=DB-SURV-001", f"--reports={tmp_path}"]
+    subprocess.run([sys.executable, "-m", "meshproof", "replay", RECORDING, *selection], cwd=ROOT, check=False)
+    rows = {row["id"]: row for row in json.loads((tmp_path / "latest/compliance.json").read_text())["requirements"]}
+    assert rows["NET-ROUTE-008"]["verdict"] == "violated"
+    assert (rows["DB-SURV-001"]["verdict"], rows["DB-SURV-001"]["follows_from"]) == ("inconclusive", [])
