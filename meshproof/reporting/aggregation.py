@@ -214,7 +214,9 @@ def _row(
     verdict = worst_outcome(check.verdict for check in deciding)
     if verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) and partial:
         return RequirementResult(requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks)
-    deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.opt_in)
+    deciding = [check for check in deciding if check.verdict is verdict]
+    if verdict is Outcome.NOT_TESTED:  # name the most prerequisites, whatever the order in which the checks ran
+        deciding.sort(key=lambda check: (check.opt_in, -len(check.reason), check.reason))
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))
     # A requirement is met by all of its checks together; for any other verdict the first reason is enough.
     reason = "; ".join(reasons) if verdict is Outcome.MET else reasons[0]

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.cli import coverage
 from meshproof.cli.coverage import predict_coverage, tier_coverage
 from meshproof.model.fleet import ENABLED_BY, Capability
 from meshproof.model.plan import GateScope
@@ -101,3 +102,14 @@ def test_a_policy_without_clients_needs_no_check_of_them():
     allow = tuple(flow for flow in fleet.plan.policy.allow if flow.source == "database")
     plan = replace(fleet.plan, policy=replace(fleet.plan.policy, all_flows=allow))
     assert predict_coverage(replace(fleet, plan=plan)).row("NET-POL-012").verdict is Outcome.NOT_APPLICABLE
+
+
+@pytest.mark.parametrize("sample", ["minimal", "aws-calico", "azure-cilium", "eks"])
+def test_reasons_for_not_testing_do_not_depend_on_the_order_of_the_checks(sample, monkeypatch):
+    def reasons():
+        return {row.requirement.id: row.reason for row in predict_coverage(fleet).with_outcome(Outcome.NOT_TESTED)}
+
+    fleet, checks = fleet_of(sample), list(coverage.all_checks())
+    expected = reasons()
+    monkeypatch.setattr(coverage, "all_checks", lambda: reversed(checks))
+    assert reasons() == expected
