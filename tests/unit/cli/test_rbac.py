@@ -151,6 +151,12 @@ def test_the_default_tier_does_not_reach_the_database(manifest):
     }
 
 
+def test_disruption_may_read_the_status_of_a_killed_pod(manifest):
+    granted = grants(manifest("eks", "--disruption"))
+    (database,) = {each.namespace for each in granted if each.resource == "statefulsets/scale"}
+    assert ("get", "pods", database) in {(each.verb, each.resource, each.namespace) for each in granted}
+
+
 def test_the_header_states_the_consequences(capsys):
     for options, is_root in (((), False), (ALL, True)):
         assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), *options]) == 0
