@@ -44,7 +44,10 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     for response in database.health:
         pod = response.region, response.pod
         healthy[pod] = healthy.get(pod, True) and response.status == HTTPStatus.OK
-    violations = [finding for region in regions if (finding := _readiness_finding(plan, workloads, region, healthy))]
+    unready = {region: found for region in regions if (found := _readiness_finding(plan, workloads, region, healthy))}
+    # Without pods, the names that were probed are a guess: an operator chooses its own.
+    empty = unready.keys() - {pod.region for pod in workloads.pods}
+    violations = list(unready.values())
     violations += (
         Finding(
             PodRef(response.region, response.pod),
@@ -53,7 +56,7 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
             None if response.status is None else "the node is starting, is draining or has lost quorum",
         )
         for response in database.health
-        if response.status != HTTPStatus.OK
+        if response.status != HTTPStatus.OK and response.region not in empty
     )
     unprobed = gap_findings(database.gaps, "health") or [
         Finding(str(member), "a health check result", "not probed")
