@@ -27,6 +27,7 @@ from tests.clouds.ec2_double import ACCOUNT, Ec2Double, tags
 FOLDER = LabFolder(Path(os.environ["LAB_FOLDER"]))
 LAB = topology_from_spec(json.loads(FOLDER.spec.read_text()))
 NODES = {node.name: node for node in LAB.nodes}
+NO_DATABASE = {"database": None, "policy": None, "flows": []}
 
 STOP_REGION_AND_CRASH = """
 import os, pathlib, sys
@@ -124,7 +125,7 @@ def test_aws_isolation(design, tmp_path):
 
 def test_aws_power(design, tmp_path):
     file = tmp_path / "aws.yaml"
-    with on_aws(design | {"database": None, "policy": None}, file) as ec2:
+    with on_aws(design | NO_DATABASE, file) as ec2:
         assert python("-c", STOP_REGION_AND_CRASH, file) == -signal.SIGKILL
         assert not succeeds("us-east-2-node-1", "true")
         assert "NET-POD-002" in verify(file, "--requirement=NET-POD-002")  # heals first
@@ -138,7 +139,7 @@ def test_ssh(design, tmp_path):
     ]
     known_hosts, file, last = tmp_path / "known_hosts", tmp_path / "ssh.yaml", LAB.nodes[-1]
     login = {"user": "ubuntu", "identity_file": str(FOLDER.ssh / "id_ed25519"), "known_hosts": str(known_hosts)}
-    design |= {"provider": {"kind": "ssh", "hosts": hosts}, "ssh": login, "database": None, "policy": None}
+    design |= {"provider": {"kind": "ssh", "hosts": hosts}, "ssh": login} | NO_DATABASE
     file.write_text(yaml.safe_dump(design))
     known_hosts.touch()
     assert python("-m", "meshproof", "up", file) == 4

@@ -80,7 +80,7 @@ class Site:
 
     def install(self):
         document = yaml.safe_load(self.lab.folder.environment.read_text())
-        for key in ("provider", "kubeconfig", "database", "policy"):
+        for key in ("provider", "kubeconfig", "database", "policy", "flows"):
             del document[key]
         document["regions"][0]["context"] = "in-cluster"
         (file := self.folder / "prod.yaml").write_text(yaml.safe_dump(document))
