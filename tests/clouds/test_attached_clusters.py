@@ -89,7 +89,7 @@ def nft_tables(region):
 @pytest.fixture(scope="module")
 def file(shared_lab, tmp_path_factory):
     """An environment file without a provider, with the verifier's token. `kubectl` is the administrator's."""
-    home, lab = tmp_path_factory.mktemp("home"), shared_lab.get(LabSpec(KUBEADM, regions=2))
+    home, lab = tmp_path_factory.mktemp("home"), shared_lab.get(LabSpec(KUBEADM, regions=2, database=True))
     with pytest.MonkeyPatch.context() as patch:
         (home / "kubectl").symlink_to(rootfs.path() / "usr/local/bin/kubectl")
         patch.setenv("PATH", str(home), prepend=os.pathsep)
