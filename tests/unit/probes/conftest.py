@@ -243,12 +243,13 @@ class RecordedCluster:
 
     def items(self, path, **query):
         found = self.get(path)
-        labels = dict(term.split("=") for term in query.get("labelSelector", "").split(",") if term)
+        terms = query.get("labelSelector", "").split(",")
+        labels = dict((term[1:], None) if term.startswith("!") else term.split("=") for term in terms if term)
         node = query.get("fieldSelector", "").partition("spec.nodeName=")[2]
         return [
             item
             for item in found
-            if labels.items() <= (item["metadata"].get("labels") or {}).items()
+            if all((item["metadata"].get("labels") or {}).get(key) == value for key, value in labels.items())
             and (not node or item["spec"].get("nodeName") == node)
         ]
 

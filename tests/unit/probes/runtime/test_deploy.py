@@ -280,6 +280,7 @@ def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pyt
     with pytest.raises(MissingPermissions) as caught:
         preflight.check(mesh)
     remedy = str(caught.value).partition("remedy")[2].strip()
+    cluster.collections[f"{NAMESPACE}/pods"] = []
     file, applied = str(pytestconfig.rootpath / "examples/environments/aws-calico.yaml"), []
     monkeypatch.setattr("meshproof.cli.commands.access.administrator", lambda _handle: nullcontext(cluster))
     monkeypatch.setattr(rbac, "serves_admission_policies", bool)
