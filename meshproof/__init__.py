@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from meshproof.model.verdict import not_tested as not_tested
     from meshproof.probes.observers.observer import Phase as Phase
     from meshproof.probes.observers.observer import observer as observer
-    from meshproof.probes.runtime.mesh import Mesh as Mesh
+    from meshproof.probes.runtime.clusters import Clusters as Clusters
     from meshproof.probes.runtime.permissions import RbacRule as RbacRule
     from meshproof.probes.runtime.probe_pods import ProbeSet as ProbeSet
 else:
@@ -41,7 +41,7 @@ else:
         ),
         **dict.fromkeys(("Finding", "Verdict", "conclude", "not_applicable", "not_tested"), "model.verdict"),
         **dict.fromkeys(("Phase", "observer"), "probes.observers.observer"),
-        "Mesh": "probes.runtime.mesh",
+        "Clusters": "probes.runtime.clusters",
         "RbacRule": "probes.runtime.permissions",
         "ProbeSet": "probes.runtime.probe_pods",
     }

@@ -15,8 +15,8 @@ from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.observers.observer import families
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_group, calico_namespace, cilium_namespace, served_groups
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.namespace import is_owned, read_namespace
 from meshproof.probes.runtime.permissions import (
     BASE_RULES,
@@ -63,39 +63,43 @@ def roles(fleet: Fleet, region: str, cni_namespace: str | None = None) -> tuple[
     return (*run_roles(scope), *of_observers)
 
 
-def check(mesh: Mesh) -> None:
+def check(clusters: Clusters) -> None:
     """Verify that every cluster responds and grants the required permissions, and that test pods are safe to create.
 
     Raises:
         MissingPermissions: lists the missing permissions and the remedy for each cluster.
         ProbeError: a cluster is unreachable, its kubeconfig is unusable, or see `check_namespaces`.
     """
-    errors = [error for _, error in mesh.each_region(lambda cluster: require_permissions(mesh, cluster)) if error]
+    errors = [
+        error for _, error in clusters.each_region(lambda cluster: require_permissions(clusters, cluster)) if error
+    ]
     for error in errors:
         if not isinstance(error, MissingPermissions):
             raise error
     if errors:
         raise MissingPermissions("\n".join(map(str, errors)))
-    results = mesh.each_region(lambda cluster: check_namespaces(mesh, cluster))
+    results = clusters.each_region(lambda cluster: check_namespaces(clusters, cluster))
     if conflicts := [str(error) for _, error in results if error]:
         raise ProbeError("\n".join(conflicts))
 
 
-def require_permissions(mesh: Mesh, cluster: Cluster, file: str = "FILE") -> None:
+def require_permissions(clusters: Clusters, cluster: Cluster, file: str = "FILE") -> None:
     """Raise MissingPermissions, with the remedy for this environment file, if a required permission is denied."""
     try:
-        missing = _missing_permissions(mesh, cluster)
+        missing = _missing_permissions(clusters, cluster)
         if not missing:
             return
         problem = "the verifier may not" + "".join(f"\n  {rule}, needed {rule.purpose}" for rule in missing)
     except MissingPermissions as error:
         problem = str(error)
-    raise MissingPermissions(f"{cluster.region}: {problem}\n  remedy    {grant_command(mesh, cluster.region, file)}")
+    raise MissingPermissions(
+        f"{cluster.region}: {problem}\n  remedy    {grant_command(clusters, cluster.region, file)}"
+    )
 
 
-def denied_optional_rules(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
+def denied_optional_rules(clusters: Clusters, cluster: Cluster) -> list[RbacRule]:
     """Return the optional permissions that the verifier lacks. Raises ProbeError."""
-    return denied_permissions(cluster, _rules(roles(mesh.fleet, cluster.region), optional=True))
+    return denied_permissions(cluster, _rules(roles(clusters.fleet, cluster.region), optional=True))
 
 
 def _rules(needed: Iterable[FeatureRole], *, optional: bool) -> Iterable[RbacRule]:
@@ -104,15 +108,15 @@ def _rules(needed: Iterable[FeatureRole], *, optional: bool) -> Iterable[RbacRul
     return {str(rule): rule for rule in rules if rule.optional is optional}.values()
 
 
-def grant_command(mesh: Mesh, region: str, file: str) -> str:
+def grant_command(clusters: Clusters, region: str, file: str) -> str:
     """Return the command that grants this run's permissions."""
-    disruption = " --disruption" if Capability.DISRUPTION in mesh.fleet.capabilities else ""
+    disruption = " --disruption" if Capability.DISRUPTION in clusters.fleet.capabilities else ""
     return f"meshproof rbac {file} --region {region}{disruption} --apply"
 
 
-def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
+def check_namespaces(clusters: Clusters, cluster: Cluster) -> None:
     """Raise ProbeError if a namespace lacks what the pods need, or has an object that would select a test pod."""
-    fleet, policy = mesh.fleet, mesh.fleet.plan.policy
+    fleet, policy = clusters.fleet, clusters.fleet.plan.policy
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return
     if secrets := fleet.pod_settings.pull_secrets:
@@ -155,16 +159,16 @@ def _check_client_account(fleet: Fleet, cluster: Cluster) -> None:
             )
 
 
-def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
-    namespace, cni = mesh.fleet.probe_namespace, mesh.fleet.plan.cni
+def _missing_permissions(clusters: Clusters, cluster: Cluster) -> list[RbacRule]:
+    namespace, cni = clusters.fleet.probe_namespace, clusters.fleet.plan.cni
     missing = denied_permissions(cluster, BASE_RULES)
     cni_namespace = agents_namespace(cluster, cni, list_denied=any(rule.resource == "pods" for rule in missing))
-    required = _rules(roles(mesh.fleet, cluster.region, cni_namespace), optional=False)
+    required = _rules(roles(clusters.fleet, cluster.region, cni_namespace), optional=False)
     unused, reviewed = _unused_groups(cluster, cni), set(map(str, BASE_RULES))
     missing += denied_permissions(
         cluster, (each for each in required if str(each) not in reviewed and each.group not in unused)
     )
-    creates_pods = Capability.PROBE_PODS in mesh.fleet.effective_capabilities
+    creates_pods = Capability.PROBE_PODS in clusters.fleet.effective_capabilities
     if creates_pods and all(rule.resource != "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
         purpose = f"because namespace {namespace} does not exist yet"
         rules = (RbacRule(verb, "", "namespaces", None, purpose) for verb in ("create", "delete"))
@@ -216,9 +220,9 @@ def _allowed(cluster: Cluster, rule: RbacRule) -> bool:
         raise
 
 
-def identify_clusters(mesh: Mesh) -> tuple[ClusterIdentity, ...]:
+def identify_clusters(clusters: Clusters) -> tuple[ClusterIdentity, ...]:
     """Return one identity per region. A failed request leaves its value unset."""
-    results = mesh.each_region(_identify)
+    results = clusters.each_region(_identify)
     return tuple(each if isinstance(each, ClusterIdentity) else ClusterIdentity(region) for region, each in results)
 
 

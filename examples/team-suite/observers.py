@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshproof import Gap, Mesh, ProbeSet, RbacRule, observer
+from meshproof import Clusters, Gap, ProbeSet, RbacRule, observer
 
 
 @dataclass(frozen=True)
@@ -27,11 +27,11 @@ class StorageClasses:
     needs=[],  # it only reads the API, so it works in the read-only tier
     rbac=[RbacRule("list", "storage.k8s.io", "storageclasses", None, "to read the volume binding modes")],
 )
-def observe_storage_classes(mesh: Mesh, _probe_set: ProbeSet) -> StorageClasses:
+def observe_storage_classes(clusters: Clusters, _probe_set: ProbeSet) -> StorageClasses:
     """List the StorageClasses. A cluster that does not answer becomes a gap."""
     items: list[StorageClass] = []
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(lambda cluster: cluster.items("/apis/storage.k8s.io/v1/storageclasses")):
+    for region, result in clusters.each_region(lambda cluster: cluster.items("/apis/storage.k8s.io/v1/storageclasses")):
         if isinstance(result, Exception):
             gaps.append(Gap.of(region, "StorageClasses", result))
         else:

@@ -11,7 +11,7 @@ from typing import Any
 
 from meshproof.storage.files import write_json, write_text
 
-HEADINGS = ("fault", "requirement", "killed", "found by", "layer", "diagnosed", "follows", "false alarms", "s")
+HEADINGS = ("fault", "requirement", "detected", "found by", "layer", "diagnosed", "follows", "false alarms", "s")
 
 
 @dataclass(frozen=True)
@@ -20,7 +20,7 @@ class FaultTrial:
 
     Attributes:
         name: the fault's name; `requirement` and `layer` are also the fault's.
-        killed: whether its requirement was violated.
+        detected: whether its requirement was violated.
         verdicts: the verdict of each failing requirement, by id.
         red: requirement ids by the node id of each check that reported a violation.
         unexpected: failing requirements that the fault does not explain (false alarms).
@@ -36,7 +36,7 @@ class FaultTrial:
     profile: str
     requirement: str
     layer: str
-    killed: bool = False
+    detected: bool = False
     verdicts: dict[str, str] = field(default_factory=dict)
     red: dict[str, str] = field(default_factory=dict)
     unexpected: list[str] = field(default_factory=list)
@@ -50,8 +50,8 @@ class FaultTrial:
 
     @property
     def passed(self) -> bool:
-        """Whether the fault was killed without a false alarm or an error."""
-        return self.killed and not self.unexpected and not self.error
+        """Whether the fault was detected without a false alarm or an error."""
+        return self.detected and not self.unexpected and not self.error
 
     @property
     def layer_correct(self) -> bool:
@@ -63,7 +63,7 @@ class FaultTrial:
         """The result in one line."""
         alarms = f", false alarms: {', '.join(self.unexpected)}" if self.unexpected else ""
         error = f", {' '.join(self.error.split())}" if self.error else ""
-        return f"{'killed' if self.killed else 'SURVIVED'}{alarms}{error}"
+        return f"{'detected' if self.detected else 'MISSED'}{alarms}{error}"
 
 
 @dataclass
@@ -108,18 +108,18 @@ class ProofRecord:
     def write(self) -> dict[str, Any]:
         """Write `proof.json` and `proof.md`, each atomically, and return the content of the former.
 
-        `uncovered` lists, by profile, the baseline's requirements without a killed fault. `never_red` lists its checks
+        `uncovered` lists, by profile, the baseline's requirements without a detected fault. `never_red` has its checks
         that no fault made fail.
         """
         trials, total = self.trials.values(), len({*self.selected, *self.trials}) or 1
         uncovered = {
-            profile: sorted({*checks.values()} - {t.requirement for t in trials if t.killed and t.profile == profile})
+            profile: sorted({*checks.values()} - {t.requirement for t in trials if t.detected and t.profile == profile})
             for profile, checks in self.baseline.items()
         }
         data = {
             "faults": [asdict(trial) for trial in trials],
             "not_tried": [key for key in self.selected if key not in self.trials],
-            "kill_rate": sum(trial.killed for trial in trials) / total,
+            "detection_rate": sum(trial.detected for trial in trials) / total,
             "false_alarms": sum(len(trial.unexpected) for trial in trials),
             "layers_right": sum(trial.layer_correct for trial in trials) / total,
             "uncovered": uncovered,
@@ -135,7 +135,8 @@ class ProofRecord:
 def summarize(data: Mapping[str, Any]) -> str:
     """Return the totals of `proof.json` in one line."""
     return (
-        f"{len(data['faults'])} faults tried, {len(data['not_tried'])} not tried, kill rate {data['kill_rate']:.0%}, "
+        f"{len(data['faults'])} faults tried, {len(data['not_tried'])} not tried, "
+        f"detection rate {data['detection_rate']:.0%}, "
         f"{data['false_alarms']} false alarms, correct layer for {data['layers_right']:.0%}, {data['seconds']} s"
     )
 
@@ -147,7 +148,7 @@ def _markdown(trials: list[FaultTrial], data: Mapping[str, Any]) -> Iterator[str
         "Trials that were repeated or did not complete": [
             f"{t.name} ({t.profile}): {'; then '.join([*t.earlier, t.summary])}" for t in trials if t.earlier or t.error
         ],
-        "Requirements without a killed fault": [
+        "Requirements without a detected fault": [
             f"{p}: {', '.join(ids)}" for p, ids in data["uncovered"].items() if ids
         ],
         "Checks that detected no fault": [f"`{check}`" for check in data["never_red"]],
@@ -160,7 +161,7 @@ def _markdown(trials: list[FaultTrial], data: Mapping[str, Any]) -> Iterator[str
 
 
 def _cells(trial: FaultTrial) -> Iterator[str]:
-    yield from (trial.name, trial.requirement, "yes" if trial.killed else "NO")
+    yield from (trial.name, trial.requirement, "yes" if trial.detected else "NO")
     yield ", ".join(check.rpartition("::")[2] for check, owner in trial.red.items() if owner == trial.requirement)
     yield from (trial.layer, "the same" if trial.layer_correct else (trial.layer_named or "none").upper())
     yield ", ".join(each for each in trial.verdicts if each not in (trial.requirement, *trial.unexpected))

@@ -1,10 +1,10 @@
 """Prove that every check can fail: plant each fault in a lab, run the suites, and compare the verdicts.
 
-A fault is killed when its requirement is violated, at its `place` if it has one. Any other failing requirement outside
+A fault is detected if its requirement is violated, at its `place` if it has one. Any other failing requirement outside
 `Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of
 unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
-Exit code: 0 if all faults were killed without a false alarm and the root cause layer was correct for at least 95%; 1
+Exit code: 0 if all faults were detected without a false alarm and the root cause layer was correct for at least 95%; 1
 otherwise; 4 for an unknown fault, an unsuitable lab or unreadable results; 130 if interrupted.
 """
 
@@ -280,7 +280,7 @@ class TrialLab:
             print(f"{fault.name}: expected the place {fault.place}, found {'; '.join(places)}", flush=True)
         trial = replace(
             trial,
-            killed=run.failing.get(fault.requirement) == Outcome.VIOLATED.value and not misplaced,
+            detected=run.failing.get(fault.requirement) == Outcome.VIOLATED.value and not misplaced,
             verdicts=run.failing,
             red=run.checks(Outcome.VIOLATED),
             unexpected=sorted(set(run.failing) - {fault.requirement} - fault.follows),
@@ -299,7 +299,7 @@ class TrialLab:
         faults. Other faults run the policy checks in a deterministic sample.
         """
         is_policy_fault = fault.requirement.startswith(POLICY_AREA)
-        ports = () if is_policy_fault else ("--policy-sweep", "none")
+        ports = () if is_policy_fault else ("--port-scan", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):
             default = plan_experiments(self._topology.plan, OutageMode, all_outages=False)
             outages = "needed" if experiments_for(fault.requirement, default) else "all"
@@ -357,7 +357,7 @@ def _run_trials(lab: TrialLab, queue: deque[Fault], record: ProofRecord) -> None
     while queue and lab.reusable:
         trial = lab.run_trial(queue.popleft())
         record.add(trial)
-        misdiagnosed = trial.killed and not trial.layer_correct
+        misdiagnosed = trial.detected and not trial.layer_correct
         note = f"; the diagnosis names {trial.layer_named or 'no layer'}, not {trial.layer}" if misdiagnosed else ""
         print(f"[{len(queue)} left] {trial.name}: {trial.summary} in {trial.seconds:.1f} s{note}", flush=True)
 

@@ -33,7 +33,7 @@ COMMANDS = {
         "nightly": "Run, then sign and publish the results.",
         "diff": "Show what changed between two runs.",
         "sign": "Sign the checksums of a run with an SSH key.",
-        "verify": "Check the checksums and the signature of a run.",
+        "verify-report": "Check the checksums and the signature of a run.",
         "upload": "Upload a run to S3.",
     },
     "Provision": {
@@ -51,7 +51,7 @@ COMMANDS = {
 SHARED_MODULES = {
     "access": ("rbac", "kubeconfig"),
     "provisioning": ("plan", "up", "status", "down", "reap"),
-    "results": ("report", "diff", "sign", "verify", "upload"),
+    "results": ("report", "diff", "sign", "verify-report", "upload"),
     "run": ("run", "replay", "demo"),
 }
 """The commands that are in a module of another name, by that name."""

@@ -16,7 +16,7 @@ from meshproof.polling import poll
 from meshproof.probes.database import factory
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.files import write_json
 from meshproof.storage.run_folder import Run
@@ -59,28 +59,28 @@ def wait_for_replication(database: DatabaseAdapter, should_abort: Callable[[], b
     return poll(database.unhealthy_reason, until=finished, within=REPLICATION_TIMEOUT, wait=POLL_INTERVAL)
 
 
-def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], Partitions]) -> str:
+def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, partitions: Callable[[], Partitions]) -> str:
     """Wait for the fleet's database, if it has one. All processes of a run share one wait and its result.
 
     Returns:
         The reason if a network partition prevents full replication; otherwise "", even if the database is degraded.
     """
-    if Capability.DATABASE not in mesh.fleet.capabilities:
+    if Capability.DATABASE not in clusters.fleet.capabilities:
         return ""
     result_file = run.facts / SETTLED
     with FileLock(run.facts / f".{SETTLED}.lock"):
         if not result_file.exists():
-            tunnels = Tunnels(mesh, probe_set)
-            with closing(factory.open_database(mesh, probe_set, tunnels)) as database:
+            tunnels = Tunnels(clusters, probe_set)
+            with closing(factory.open_database(clusters, probe_set, tunnels)) as database:
                 tunnels.start()
-                write_json(result_file, _wait(database, mesh, partitions))
+                write_json(result_file, _wait(database, clusters, partitions))
         return str(json.loads(result_file.read_text(encoding="utf-8")))
 
 
-def _wait(database: DatabaseAdapter, mesh: Mesh, partitions: Callable[[], Partitions]) -> str:
-    regions = [region.name for region in mesh.fleet.plan.regions]
+def _wait(database: DatabaseAdapter, clusters: Clusters, partitions: Callable[[], Partitions]) -> str:
+    regions = [region.name for region in clusters.fleet.plan.regions]
     components = cache(lambda: partitions().components(regions))
-    missing = wait_for_replication(database, lambda: mesh.cancelled or len(components()) > 1)
+    missing = wait_for_replication(database, lambda: clusters.cancelled or len(components()) > 1)
     if not missing or len(components()) == 1:
         return ""
     return (

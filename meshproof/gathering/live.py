@@ -23,7 +23,7 @@ from meshproof.probes.observers.observer import families, observe
 from meshproof.probes.observers.policy.pods import uses_every_node
 from meshproof.probes.observers.reachability.idle import open_idle_connections
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
@@ -57,7 +57,7 @@ class LiveSource:
         *,
         keep: bool = False,
         disruption: str | None = None,
-        policy_sweep: str = "sample",
+        port_scan: str = "sample",
         outage_time: Callable[[Fleet], timedelta] = lambda _fleet: timedelta(0),
     ) -> None:
         self.environment = environment.name
@@ -65,13 +65,13 @@ class LiveSource:
         self._config = environment
         self._keep = keep
         self._disruption = disruption
-        self._policy_sweep = policy_sweep
+        self._port_scan = port_scan
         self._outage_time = outage_time
         self._undo: list[Callable[[], object]] = []
         self._journals: list[Journal] = []
         self._up: Fleet | None = None
         self._heal: Callable[[], object] = tuple
-        self._mesh: Mesh | None = None
+        self._clusters: Clusters | None = None
 
     @cached_property
     def provider(self) -> Provider:
@@ -100,7 +100,7 @@ class LiveSource:
                 fleet = allow_disruption(fleet, self._disruption)
             fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
-            identities = executor.submit(preflight.identify_clusters, self.mesh(run, fleet))
+            identities = executor.submit(preflight.identify_clusters, self.clusters(run, fleet))
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
@@ -120,11 +120,11 @@ class LiveSource:
                 step()
             except (Exception, KeyboardInterrupt) as error:
                 errors.append(error)
-        if self._mesh is not None:
+        if self._clusters is not None:
             run.retries.mkdir(exist_ok=True)
-            write_json(run.retries / f"{os.getpid()}.json", self._mesh.retries)
-            self._mesh.close()
-            self._mesh = None
+            write_json(run.retries / f"{os.getpid()}.json", self._clusters.retries)
+            self._clusters.close()
+            self._clusters = None
         if errors:
             raise errors[0]
 
@@ -145,14 +145,14 @@ class LiveSource:
 
     def cancel(self) -> None:
         """Abort the observers. The teardown's deletions still work."""
-        if self._mesh is not None:
-            self._mesh.cancel()
+        if self._clusters is not None:
+            self._clusters.cancel()
 
     def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Wait for the database. A partitioned database is not queried, because every query would time out."""
         if not families()[family].needs_database:
             return
-        reason = database_readiness.settle(run, self.mesh(run, fleet), self.probe_set(run), partitions)
+        reason = database_readiness.settle(run, self.clusters(run, fleet), self.probe_set(run), partitions)
         if reason and family == "database":
             raise RequirementInconclusive(reason)
 
@@ -162,18 +162,18 @@ class LiveSource:
         with ExitStack() as locks:
             if family in ("enforcement", "flows") and uses_every_node(probe_set):
                 locks.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
-            return observe(family, self.mesh(run, fleet), probe_set)
+            return observe(family, self.clusters(run, fleet), probe_set)
 
-    def mesh(self, run: Run, fleet: Fleet) -> Mesh:
+    def clusters(self, run: Run, fleet: Fleet) -> Clusters:
         """Return this process's cluster clients."""
-        if self._mesh is None:
-            self._mesh = Mesh(
+        if self._clusters is None:
+            self._clusters = Clusters(
                 fleet, run.id, lambda: _gathered(run, "networks", CloudNetworks) or self.provider.networks(fleet)
             )
-            self._mesh.policies = lambda: _gathered(run, "policies", Policies)
-            self._mesh.port_scan_width = self._policy_sweep
-            self._mesh.deadline = time.monotonic() + (POD_TTL + self._outage_time(fleet)).total_seconds()
-        return self._mesh
+            self._clusters.policies = lambda: _gathered(run, "policies", Policies)
+            self._clusters.port_scan_width = self._port_scan
+            self._clusters.deadline = time.monotonic() + (POD_TTL + self._outage_time(fleet)).total_seconds()
+        return self._clusters
 
     def probe_set(self, run: Run) -> ProbeSet:
         """Return the probe pods that the controller deployed."""
@@ -181,32 +181,32 @@ class LiveSource:
 
     def _open_idle_connections(self, run: Run, fleet: Fleet) -> None:
         if Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
-            open_idle_connections(self.mesh(run, fleet), self.probe_set(run))
+            open_idle_connections(self.clusters(run, fleet), self.probe_set(run))
 
     def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
         try:
-            mesh, ttl = self.mesh(run, fleet), POD_TTL + self._outage_time(fleet)
+            clusters, ttl = self.clusters(run, fleet), POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
-            preflight.check(mesh)
+            preflight.check(clusters)
             if Capability.PROBE_PODS not in fleet.effective_capabilities:
                 write_text(run.probes, to_json(ProbeSet(deploy.run_label(run.id), fleet.probe_namespace, "", ())))
                 return
-            deploy.delete_expired(mesh)
+            deploy.delete_expired(clusters)
             progress.stage("nodes")
-            wait_for_nodes(mesh, environment_ready)
+            wait_for_nodes(clusters, environment_ready)
             progress.stage("probe pods")
             journal = journal_probes(fleet, deploy.run_label(run.id))
             self._journals.append(journal)
             self._undo.append(journal.heal)  # for the pods of an interrupted deployment, and those that `remove` missed
-            deployed = deploy.create_probe_pods(mesh, fleet.probes_per_node, ttl)
+            deployed = deploy.create_probe_pods(clusters, fleet.probes_per_node, ttl)
 
             def remove() -> None:
-                deploy.remove(mesh, deployed)
+                deploy.remove(clusters, deployed)
                 with suppress(OSError):
                     journal.path.unlink()
 
             self._undo.append(remove)
-            write_text(run.probes, to_json(deploy.wait_ready(mesh, deployed)))
+            write_text(run.probes, to_json(deploy.wait_ready(clusters, deployed)))
         except ProbeError as error:
             # If the environment itself failed, report that instead of the resulting API error.
             environment_error = environment_ready.exception() if environment_ready.done() else None
@@ -235,14 +235,14 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
     return journal
 
 
-def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
+def wait_for_nodes(clusters: Clusters, environment_ready: Future[None]) -> None:
     """Wait until every planned node is Ready or the provider's readiness wait has ended."""
 
     def nodes_ready() -> bool:
-        nodes_by_region = mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
+        nodes_by_region = clusters.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
         counts = {
             region: sum(map(deploy.is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)
         }
-        return all(counts.get(region.name, 0) >= region.node_count for region in mesh.fleet.plan.regions)
+        return all(counts.get(region.name, 0) >= region.node_count for region in clusters.fleet.plan.regions)
 
     poll(lambda: environment_ready.done() or nodes_ready(), wait=NODE_POLL_INTERVAL)

@@ -13,7 +13,7 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.plan import Cni
 from meshproof.probes.observers.cilium.api import find_agent, ipcache_lookup_command, query_agent
 from meshproof.probes.preflight import agents_namespace
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import CONTROL_PLANES, TIGERA_OPERATOR
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.replicas import deployment_scaled_to_zero
@@ -25,8 +25,8 @@ T = TypeVar("T")
 class ControlPlaneOutage:
     """Scales a cluster's Typha or clustermesh-apiserver Deployment."""
 
-    def __init__(self, mesh: Mesh) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters) -> None:
+        self._clusters = clusters
 
     def stopped(self, region: str) -> AbstractContextManager[None]:
         """Return a context that scales the Deployment to zero, then restores it and waits for readiness.
@@ -38,8 +38,8 @@ class ControlPlaneOutage:
             RequirementInconclusive: the Deployment does not exist.
             OutageError: scaling was rejected or timed out.
         """
-        fleet = self._mesh.fleet
-        cluster, name = self._mesh.cluster(region), CONTROL_PLANES[fleet.plan.cni]
+        fleet = self._clusters.fleet
+        cluster, name = self._clusters.cluster(region), CONTROL_PLANES[fleet.plan.cni]
         namespace = agents_namespace(cluster, fleet.plan.cni)
         try:
             deployment = cluster.get(f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}")

@@ -17,8 +17,8 @@ from meshproof.polling import poll
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.resolution import DnsQuery, send_queries
 from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.replicas import deployment_scaled_to_zero
 from meshproof.scenarios.pod_churn import Condition
@@ -34,8 +34,8 @@ _POD_PATH = "/api/v1/namespaces/{namespace}/pods/{name}"
 class DnsOutage:
     """Disruptions of cluster DNS, and the conditions that observe their effect."""
 
-    def __init__(self, mesh: Mesh) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters) -> None:
+        self._clusters = clusters
 
     def stopped(self, region: str) -> AbstractContextManager[None]:
         """Return a context that scales CoreDNS to zero, then restores it and waits for readiness.
@@ -43,30 +43,32 @@ class DnsOutage:
         Raises:
             OutageError: scaling was rejected or timed out.
         """
-        dns = self._mesh.fleet.plan.dns
-        return deployment_scaled_to_zero(self._mesh.fleet, region, dns.namespace, dns.deployment)
+        dns = self._clusters.fleet.plan.dns
+        return deployment_scaled_to_zero(self._clusters.fleet, region, dns.namespace, dns.deployment)
 
     def unaffected_servers(self, region: str) -> list[str]:
         """Return NAMESPACE/NAME of the DNS pods that `stopped` would leave running."""
-        dns = self._mesh.fleet.plan.dns
+        dns = self._clusters.fleet.plan.dns
         names = ("{namespace}/{name}".format(**pod["metadata"]) for pod in self._servers(region))
         return [name for name in names if not name.startswith(f"{dns.namespace}/{dns.deployment}-")]
 
     def _servers(self, region: str) -> tuple[KubeObject, ...]:
-        return find_cluster_dns(self._mesh.cluster(region), self._mesh.fleet.plan.region(region).dns_address).pods
+        return find_cluster_dns(
+            self._clusters.cluster(region), self._clusters.fleet.plan.region(region).dns_address
+        ).pods
 
     def settle(self, observers: Sequence[ProbePod], condition: Condition, within: timedelta) -> None:
         """Wait up to `within` for the condition to hold at all observers, so that later checks find DNS recovered."""
 
         def holds_everywhere() -> bool:
-            results = self._mesh.each(observers, lambda observer: observer.region, condition)
+            results = self._clusters.each(observers, lambda observer: observer.region, condition)
             return all(isinstance(result, tuple) and result[0] for _, result in results)
 
         poll(holds_everywhere, until=bool, within=within)
 
     def restart(self, region: str, *, only_one: bool = False) -> Condition:
         """Force-delete one or all CoreDNS pods, and return a condition: the original number is ready again."""
-        cluster = self._mesh.cluster(region)
+        cluster = self._clusters.cluster(region)
         before = self._servers(region)
         deleted = before[:1] if only_one else before
         for pod in deleted:
@@ -92,7 +94,7 @@ class DnsOutage:
         name, old = self._last_record(region, before)
         if old is None:
             raise PodGone(f"{region}: no pod with an address has the name {name}")
-        self._mesh.cluster(region).delete(_POD_PATH.format(**before[-1]["metadata"]), grace_seconds=1)
+        self._clusters.cluster(region).delete(_POD_PATH.format(**before[-1]["metadata"]), grace_seconds=1)
         known = {pod["metadata"]["uid"] for pod in before}
 
         def replacements() -> list[KubeObject]:  # an operator may choose a new name
@@ -110,16 +112,16 @@ class DnsOutage:
         """
         pods = self._members(region)
         return self._last_record(
-            region, pods if len(pods) >= database_of(self._mesh.fleet.plan).replicas_in(region) else ()
+            region, pods if len(pods) >= database_of(self._clusters.fleet.plan).replicas_in(region) else ()
         )
 
     def _last_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
         name, address = (pods[-1]["metadata"]["name"], ipv4_of(pods[-1])) if pods else ("*", None)
-        return database_of(self._mesh.fleet.plan).pod_fqdn(region, name), address
+        return database_of(self._clusters.fleet.plan).pod_fqdn(region, name), address
 
     def _members(self, region: str) -> list[KubeObject]:
-        database = database_of(self._mesh.fleet.plan)
-        pods = self._mesh.cluster(region).items(
+        database = database_of(self._clusters.fleet.plan)
+        pods = self._clusters.cluster(region).items(
             "/api/v1/pods", fieldSelector=f"metadata.namespace={database.namespace(region)}"
         )
         return sorted(
@@ -141,7 +143,7 @@ class DnsOutage:
 
         Random names bypass caches. Queries are retried because one in flight to a terminating server is always lost.
         """
-        plan = self._mesh.fleet.plan
+        plan = self._clusters.fleet.plan
 
         def names(_client: RegionPlan) -> list[str]:
             return [f"nonexistent-{secrets.token_hex(4)}.{shared_zone(plan, region)}" for region in regions]
@@ -152,9 +154,9 @@ class DnsOutage:
 
     def resolves_within_budget(self) -> Condition:
         """Return a condition: a local name and `dns.external_name` resolve within `budgets.dns_answer`."""
-        budget = self._mesh.fleet.plan.budgets.dns_answer.total_seconds()
+        budget = self._clusters.fleet.plan.budgets.dns_answer.total_seconds()
         return self._query_condition(
-            lambda client: list(filter(None, (client.api_service_name, self._mesh.fleet.plan.dns.external_name))),
+            lambda client: list(filter(None, (client.api_service_name, self._clusters.fleet.plan.dns.external_name))),
             lambda response: bool(response.addresses) and response.seconds <= budget,
         )
 
@@ -165,7 +167,7 @@ class DnsOutage:
         *,
         timeout: timedelta = timedelta(0),
     ) -> Condition:
-        plan = self._mesh.fleet.plan
+        plan = self._clusters.fleet.plan
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             client = plan.region(observer.region)

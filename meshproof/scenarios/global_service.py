@@ -10,7 +10,7 @@ from meshproof.probes.observers.control_plane.global_service import (
     delete_global_service,
 )
 from meshproof.probes.runtime.agent_client import run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.scenarios.pod_churn import Condition, PodChurn
 
@@ -18,11 +18,11 @@ from meshproof.scenarios.pod_churn import Condition, PodChurn
 class GlobalServiceScenario:
     """A Service with the same name in every cluster, backed by probe pods."""
 
-    def __init__(self, mesh: Mesh, probe_set: ProbeSet, churn: PodChurn) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet, churn: PodChurn) -> None:
+        self._clusters = clusters
         self._probe_set = probe_set
         self._churn = churn
-        self._service = GlobalTestService(GLOBAL_SERVICE_KINDS[mesh.fleet.plan.cni])
+        self._service = GlobalTestService(GLOBAL_SERVICE_KINDS[clusters.fleet.plan.cni])
 
     def create(self, region: str) -> bool:
         """Create the Service, backed by churn pods in `region` and by the run's probe pods elsewhere.
@@ -30,7 +30,7 @@ class GlobalServiceScenario:
         Return whether this succeeded in every cluster. Failures are recorded as gaps.
         """
         run_labels = {region: self._churn.run}
-        self._service = create_global_service(self._mesh, self._probe_set, self._service.kind, run_labels)
+        self._service = create_global_service(self._clusters, self._probe_set, self._service.kind, run_labels)
         for gap in self._service.gaps:
             self._churn.record_gap(gap.region, gap.subject, gap.as_error())
         return not self._service.gaps
@@ -58,4 +58,4 @@ class GlobalServiceScenario:
 
     def close(self) -> None:
         """Delete the Service from every cluster."""
-        delete_global_service(self._mesh, self._service)
+        delete_global_service(self._clusters, self._service)

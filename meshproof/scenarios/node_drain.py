@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Any
 
 from meshproof.probes.preflight import denied_permissions
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import pod_path
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import drain_rules
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.cordon import node_cordoned
@@ -19,13 +19,13 @@ BUILTIN_TAINT_PREFIX = "node.kubernetes.io/"
 class NodeDrain:
     """Cordons nodes and schedules probe pods."""
 
-    def __init__(self, mesh: Mesh, churn: PodChurn) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters, churn: PodChurn) -> None:
+        self._clusters = clusters
         self._churn = churn
 
     def is_allowed(self, pod: ProbePod) -> bool:
         """Return whether RBAC permits draining the pod's node. Missing permissions are recorded as gaps."""
-        missing = denied_permissions(self._mesh.cluster(pod.region), drain_rules(pod.namespace, pod.node))
+        missing = denied_permissions(self._clusters.cluster(pod.region), drain_rules(pod.namespace, pod.node))
         for rule in missing:
             reason = f"no permission to {rule}, needed {rule.purpose}; see `meshproof rbac --disruption`"
             self._churn.record_gap(pod.region, f"{pod.node}, drained", reason)
@@ -33,7 +33,7 @@ class NodeDrain:
 
     def cordoned(self, region: str, node: str) -> AbstractContextManager[None]:
         """Return a context in which the node is unschedulable. Raises OutageError."""
-        return node_cordoned(self._mesh.fleet, region, node)
+        return node_cordoned(self._clusters.fleet, region, node)
 
     def schedule(self, region: str, node: str | None = None) -> ProbePod:
         """Start a probe pod through the scheduler, with an affinity for `node` if given.
@@ -41,7 +41,7 @@ class NodeDrain:
         Raises:
             ProbeError: the pod did not become ready.
         """
-        cluster = self._mesh.cluster(region)
+        cluster = self._clusters.cluster(region)
         taints = {taint["key"] for item in cluster.items("/api/v1/nodes") for taint in item["spec"].get("taints") or ()}
         # By default a probe pod tolerates every taint, so it would ignore the cordon.
         tolerations = [

@@ -11,7 +11,7 @@ from meshproof.model.facts import Gap, ProbeOutcome
 from meshproof.model.fleet import VantageKind, VantagePoint
 from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import column, run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.vantage_point import find_vantage_point, run
 
@@ -24,8 +24,8 @@ RECOVERY_TIMEOUT = timedelta(seconds=60)
 class PeeringOutage:
     """Removes peering routes from the regional routers, which are accessible only in the lab."""
 
-    def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
+        self._clusters = clusters
         # Use the last node of each region, which is a worker if the region has any.
         self._hosts = {pod.region: pod for pod in probe_set.on_hosts()}
         self._pods = {pod.region: pod for pod in probe_set.on_pods()}
@@ -33,7 +33,7 @@ class PeeringOutage:
     @property
     def is_supported(self) -> bool:
         """Whether the environment provides access to its routers."""
-        return any(point.kind is VantageKind.ROUTER for point in self._mesh.fleet.vantage_points)
+        return any(point.kind is VantageKind.ROUTER for point in self._clusters.fleet.vantage_points)
 
     def measure_loss(self, a: str, b: str) -> PeeringLoss:
         """Ping between all regions before, during and after the loss of the peering between `a` and `b`.
@@ -75,7 +75,7 @@ class PeeringOutage:
                 self._run_ip(router, "route", "replace", *spec.split())
 
     def _router(self, region: str) -> VantagePoint:
-        router = find_vantage_point(self._mesh.fleet, VantageKind.ROUTER, region)
+        router = find_vantage_point(self._clusters.fleet, VantageKind.ROUTER, region)
         if router is None:
             raise ProbeError(f"{region}: its router cannot be reached")
         return router
@@ -110,7 +110,7 @@ class PeeringOutage:
             return [probe for probe in probes.values() if probe.region != source.region]
 
         results = []
-        for source, outcomes in self._mesh.each(probes.values(), lambda pod: pod.region, ping):
+        for source, outcomes in self._clusters.each(probes.values(), lambda pod: pod.region, ping):
             if isinstance(outcomes, ProbeError):
                 outcomes = [(ProbeOutcome.INCONCLUSIVE, str(outcomes))] * len(others(source))
             results += [

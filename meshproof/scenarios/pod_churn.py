@@ -37,8 +37,8 @@ from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.routing.kernel import routed_prefixes
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.agent_client import column, run_operation
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_node_pods
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.storage.evidence import Evidence
 
@@ -73,8 +73,8 @@ class PodChurn:
         run: the run label of the temporary pods. It is distinct so that they can be deleted separately.
     """
 
-    def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
+        self._clusters = clusters
         self._probe_set = probe_set
         # The suffix separates checks that run concurrently in different workers.
         self.run = churn_prefix(probe_set.run) + secrets.token_hex(3)
@@ -126,14 +126,14 @@ class PodChurn:
         self._created = True
         name = deploy.pod_name(self.run, node, f"c{next(self._numbers)}")
         pod = ProbePod(region, node, self._probe_set.namespace, name, on_host=False)
-        manifest = deploy.pod_manifest(self._mesh.fleet, pod, self.run, self._probe_set.expires)
+        manifest = deploy.pod_manifest(self._clusters.fleet, pod, self.run, self._probe_set.expires)
         if address is not None:
             manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
         with explained_refusal(manifest):
-            self._mesh.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
+            self._clusters.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
         probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
-        return deploy.wait_ready(self._mesh, probe_set).pods[0]
+        return deploy.wait_ready(self._clusters, probe_set).pods[0]
 
     def stop(self, pod: ProbePod, *, evicted: bool = False) -> None:
         """Delete or evict a pod and wait until the API no longer lists it.
@@ -141,7 +141,7 @@ class PodChurn:
         Raises:
             ProbeError: an API request failed or the deletion timed out.
         """
-        cluster = self._mesh.cluster(pod.region)
+        cluster = self._clusters.cluster(pod.region)
         path = f"/api/v1/namespaces/{pod.namespace}/pods"
         if evicted:
             metadata = {"name": pod.name, "namespace": pod.namespace}
@@ -246,7 +246,7 @@ class PodChurn:
             return Sample(observer.identity, subject, started, time.monotonic(), present, detail)
 
         results = []
-        for (subject, observer, _), sample in self._mesh.each(checks, lambda item: item[1].region, take_sample):
+        for (subject, observer, _), sample in self._clusters.each(checks, lambda item: item[1].region, take_sample):
             if not isinstance(sample, Sample):
                 now = time.monotonic()
                 sample = Sample(observer.identity, subject, now, now, None, str(sample))
@@ -270,7 +270,7 @@ class PodChurn:
         """
 
         def first_failure() -> str:
-            for observer, result in self._mesh.each(observers, lambda observer: observer.region, condition):
+            for observer, result in self._clusters.each(observers, lambda observer: observer.region, condition):
                 present, detail = result if isinstance(result, tuple) else (False, str(result))
                 if not present:
                     return f"control failed at {observer.identity} before any change: {detail}"
@@ -283,12 +283,12 @@ class PodChurn:
 
     def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition) -> bool:
         """Return whether the condition holds at any observer, without recording samples."""
-        results = self._mesh.each(observers, lambda observer: observer.region, condition)
+        results = self._clusters.each(observers, lambda observer: observer.region, condition)
         return any(isinstance(result, tuple) and result[0] for _, result in results)
 
     def addressing(self) -> Addressing:
         """Read the current IP pools and IPAM blocks."""
-        addressing: Addressing = observe("addressing", self._mesh, self._probe_set)
+        addressing: Addressing = observe("addressing", self._clusters, self._probe_set)
         return addressing
 
     def wait_for_block(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
@@ -308,7 +308,7 @@ class PodChurn:
         Raises:
             ProbeError: the node has no agent, an API request failed, or the replacement timed out.
         """
-        cluster, list_agents = self._mesh.cluster(region), self._for_cni(calico_node_pods, cilium_pods)
+        cluster, list_agents = self._clusters.cluster(region), self._for_cni(calico_node_pods, cilium_pods)
 
         def agents() -> dict[str, str]:
             pods = (pod["metadata"] for pod in list_agents(cluster) if pod["spec"]["nodeName"] == node)
@@ -345,7 +345,7 @@ class PodChurn:
     def has_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
         """Return a condition: the FIB or tunnel map of the observer's node has an exact match for every prefix."""
         forwarded = self._for_cni(routed_prefixes, tunnelled_prefixes)
-        plan = self._mesh.fleet.plan
+        plan = self._clusters.fleet.plan
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             if plan.vpc_routes_pods:  # nodes need no route per block
@@ -362,7 +362,7 @@ class PodChurn:
 
         The FIB cannot show this, because it retains stale routes during a graceful restart.
         """
-        if self._mesh.fleet.plan.bgp is BgpTopology.NONE:
+        if self._clusters.fleet.plan.bgp is BgpTopology.NONE:
             return lambda _cluster, _observer: (True, "")
         lost = self._for_cni(unsynchronized_peers, unsynced_clusters)
 
@@ -373,12 +373,12 @@ class PodChurn:
         return condition
 
     def _for_cni(self, calico: T, cilium: T) -> T:
-        return {Cni.CALICO_BGP: calico, Cni.CILIUM_CLUSTERMESH: cilium}[self._mesh.fleet.plan.cni]
+        return {Cni.CALICO_BGP: calico, Cni.CILIUM_CLUSTERMESH: cilium}[self._clusters.fleet.plan.cni]
 
     def close(self) -> None:
         """Delete all temporary pods."""
         if self._created:
-            deploy.remove(self._mesh, replace(self._probe_set, run=self.run, created_namespaces=()))
+            deploy.remove(self._clusters, replace(self._probe_set, run=self.run, created_namespaces=()))
 
 
 def format_timeline(lines: Sequence[TimelineEntry]) -> str:

@@ -6,25 +6,25 @@ from meshproof.model.facts import COCKROACHDB
 from meshproof.probes.database.interface import DatabaseAdapter, Dialer
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
-def open_database(mesh: Mesh, probe_set: ProbeSet, dialer: Dialer | None = None) -> DatabaseAdapter:
+def open_database(clusters: Clusters, probe_set: ProbeSet, dialer: Dialer | None = None) -> DatabaseAdapter:
     """Return an adapter that connects through probe pods or `database.access.addresses`."""
     # Imported here, because psycopg is slow to load.
     from meshproof.probes.database.cockroachdb.adapter import CockroachDB
     from meshproof.probes.database.postgresql.adapter import PostgreSQL
 
-    adapter = CockroachDB if database_of(mesh.fleet.plan).engine == COCKROACHDB else PostgreSQL
-    return adapter(mesh.fleet, dialer or Tunnels(mesh, probe_set), member_cache(mesh))
+    adapter = CockroachDB if database_of(clusters.fleet.plan).engine == COCKROACHDB else PostgreSQL
+    return adapter(clusters.fleet, dialer or Tunnels(clusters, probe_set), member_cache(clusters))
 
 
-def member_cache(mesh: Mesh) -> MemberCache:
+def member_cache(clusters: Clusters) -> MemberCache:
     """Return a cache that lists the database's pods through the Kubernetes API."""
 
     def list_pods(region: str) -> list[str]:
-        pods = list_database_pods(mesh.cluster(region), database_of(mesh.fleet.plan))
+        pods = list_database_pods(clusters.cluster(region), database_of(clusters.fleet.plan))
         return [pod["metadata"]["name"] for pod in pods]
 
-    return MemberCache(mesh.fleet.plan, list_pods)
+    return MemberCache(clusters.fleet.plan, list_pods)

@@ -19,7 +19,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.kube.frames import DATA, END, OPEN, frame, pop_frames
 from meshproof.probes.runtime.agent_bundle import COMMAND, RELAY, agent_program
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 LOOPBACK = "127.0.0.1"
@@ -40,10 +40,10 @@ TunnelTarget = tuple[str, int]
 class Tunnels:
     """A `Dialer` that connects through probe pods, or directly to `database.access.addresses`."""
 
-    def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
+        self._clusters = clusters
         self._probe_set = probe_set
-        access, database = mesh.fleet.database, mesh.fleet.plan.database
+        access, database = clusters.fleet.database, clusters.fleet.plan.database
         self._sql_port = database.sql_port if database else 0
         self._addresses = {region: (host, port) for region, host, port in access.addresses} if access else {}
         self._tunnels: dict[str, _Tunnel] = {}
@@ -60,7 +60,7 @@ class Tunnels:
         if port == self._sql_port and region in self._addresses:
             for host_region in (region, *self._addresses):  # a zone that regions have in common resolves locally
                 declared_host, declared_port = self._addresses[host_region]
-                if host.endswith(f".{zone_of(self._mesh.fleet.plan, host_region)}"):
+                if host.endswith(f".{zone_of(self._clusters.fleet.plan, host_region)}"):
                     return socket.gethostbyname(declared_host), declared_port
         with self._lock:
             return self._tunnel(region).forward((host, port))
@@ -76,7 +76,7 @@ class Tunnels:
     def _tunnel(self, region: str) -> _Tunnel:
         if region not in self._tunnels:
             pods = [pod for pod in self._probe_set.clients() if pod.region == region]
-            self._tunnels[region] = _Tunnel(self._mesh, region, pods, str(self._probe_set.absence(region)))
+            self._tunnels[region] = _Tunnel(self._clusters, region, pods, str(self._probe_set.absence(region)))
         return self._tunnels[region]
 
     def last_error(self, region: str, host: str, port: int) -> str:
@@ -102,11 +102,11 @@ class Tunnels:
 class _Tunnel(threading.Thread):
     """The listeners and relay of one region, served by one thread. `errors` has the last error per target."""
 
-    def __init__(self, mesh: Mesh, region: str, pods: list[ProbePod], absence: str) -> None:
+    def __init__(self, clusters: Clusters, region: str, pods: list[ProbePod], absence: str) -> None:
         super().__init__(name=f"tunnel-{region}", daemon=True)
         self.errors: defaultdict[TunnelTarget, str] = defaultdict(str)
         self._failure = ""
-        self._mesh = mesh
+        self._clusters = clusters
         self._region = region
         self._absence = absence
         self._pods = cycle(pods) if pods else None
@@ -131,7 +131,7 @@ class _Tunnel(threading.Thread):
         """Return this tunnel's failure, or "". The control is a connection to port 0, which a live relay refuses."""
         if not self._failure:
             # A relay that is not running yet takes an exec, and possibly its retries.
-            start = timedelta(0) if self._stream else 2 * self._mesh.fleet.cluster(self._region).request_timeout
+            start = timedelta(0) if self._stream else 2 * self._clusters.fleet.cluster(self._region).request_timeout
             try:
                 with socket.create_connection(
                     self.forward((LOOPBACK, 0)), (start + TIMEOUT).total_seconds()
@@ -237,7 +237,7 @@ class _Tunnel(threading.Thread):
             raise ProbeError(self._absence)
         pod = next(self._pods)
         options = [f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
-        stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, [*COMMAND, *options])
+        stream = self._clusters.cluster(self._region).start(pod.namespace, pod.name, [*COMMAND, *options])
         stream.write(agent_program(RELAY), deadline_in(TIMEOUT))
         self._stream = stream
         self._selector.register(stream, selectors.EVENT_READ, stream)

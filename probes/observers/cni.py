@@ -33,7 +33,7 @@ from meshproof.probes.observers.control_plane.global_service import GlobalServic
 from meshproof.probes.observers.dns.discovery import corefile_rules
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
     CALICO_WORKLOADS,
@@ -54,15 +54,15 @@ GLOBAL_SERVICE_KINDS: Mapping[Cni, GlobalServiceKind] = {Cni.CALICO_BGP: FEDERAT
 """The multi-cluster Service mechanism of each CNI."""
 
 
-def _by_cni(mesh: Mesh, *observers: Callable[[Mesh, ProbeSet], F]) -> Callable[[Mesh, ProbeSet], F]:
+def _by_cni(clusters: Clusters, *observers: Callable[[Clusters, ProbeSet], F]) -> Callable[[Clusters, ProbeSet], F]:
     """Choose among the observers for Calico, Cilium and native routing."""
-    return observers[(Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH, Cni.NATIVE).index(mesh.fleet.plan.cni)]
+    return observers[(Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH, Cni.NATIVE).index(clusters.fleet.plan.cni)]
 
 
 @observer("networks", phase=Phase.IMMEDIATE, needs=())
-def observe_networks(mesh: Mesh, _probe_set: ProbeSet) -> CloudNetworks:
+def observe_networks(clusters: Clusters, _probe_set: ProbeSet) -> CloudNetworks:
     """Read the VPCs, route tables and security groups from the provider."""
-    return mesh.networks()
+    return clusters.networks()
 
 
 def _calico_rules(scope: RbacScope, purpose: str, *kinds: str) -> Iterator[RbacRule]:
@@ -79,9 +79,9 @@ def _addressing_rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("addressing", phase=Phase.SNAPSHOT, needs=(), rbac=_addressing_rules)
-def observe_addressing(mesh: Mesh, probe_set: ProbeSet) -> Addressing:
+def observe_addressing(clusters: Clusters, probe_set: ProbeSet) -> Addressing:
     """Read the address pools and the blocks of each node."""
-    return _by_cni(mesh, calico_addressing, cilium_addressing, native.observe_addressing)(mesh, probe_set)
+    return _by_cni(clusters, calico_addressing, cilium_addressing, native.observe_addressing)(clusters, probe_set)
 
 
 def _configuration_rules(scope: RbacScope) -> Iterator[RbacRule]:
@@ -91,23 +91,25 @@ def _configuration_rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("configuration", needs=(), rbac=_configuration_rules)
-def observe_configuration(mesh: Mesh, probe_set: ProbeSet) -> MeshConfiguration:
+def observe_configuration(clusters: Clusters, probe_set: ProbeSet) -> MeshConfiguration:
     """Read each cluster's identity in the mesh, its peers and its DNS forwarding."""
-    return _by_cni(mesh, calico_configuration, cilium_configuration, native.observe_configuration)(mesh, probe_set)
+    return _by_cni(clusters, calico_configuration, cilium_configuration, native.observe_configuration)(
+        clusters, probe_set
+    )
 
 
 @observer("routing", phase=Phase.SNAPSHOT, needs=["cni-agents"], rbac=agent_exec_rules)
-def observe_routing(mesh: Mesh, probe_set: ProbeSet) -> Routing:
+def observe_routing(clusters: Clusters, probe_set: ProbeSet) -> Routing:
     """Read the BGP sessions and routes. Only Calico has any."""
-    return calico_routing(mesh, probe_set) if mesh.fleet.plan.cni is Cni.CALICO_BGP else Routing((), ())
+    return calico_routing(clusters, probe_set) if clusters.fleet.plan.cni is Cni.CALICO_BGP else Routing((), ())
 
 
 @observer("forwarding", phase=Phase.SNAPSHOT, needs=["cni-agents"], rbac=agent_exec_rules)
-def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
+def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:
     """Read each node's routes, or Cilium's maps."""
     # The Amazon VPC CNI adds a table with a default route for each ENI, which would mask the main table's.
     main_table = partial(observe_kernels, table=MAIN_TABLE)
-    return _by_cni(mesh, calico_forwarding, cilium_forwarding, main_table)(mesh, probe_set)
+    return _by_cni(clusters, calico_forwarding, cilium_forwarding, main_table)(clusters, probe_set)
 
 
 def _component_rules(scope: RbacScope) -> Iterator[RbacRule]:
@@ -121,9 +123,9 @@ def _component_rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("components", needs=["cni-agents"], rbac=_component_rules)
-def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
+def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
     """Read the health and versions of the CNI's components, and each node's datapath."""
-    return _by_cni(mesh, calico_components, cilium_components, native.observe_components)(mesh, probe_set)
+    return _by_cni(clusters, calico_components, cilium_components, native.observe_components)(clusters, probe_set)
 
 
 def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
@@ -138,6 +140,8 @@ def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("federation", phase=Phase.IMMEDIATE, needs=["cni-agents"], rbac=_federation_rules)
-def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
+def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
     """Read each cluster's connections to the datastores of the others. Native routing has none."""
-    return _by_cni(mesh, calico_federation, cilium_federation, lambda _mesh, _pods: Federation())(mesh, probe_set)
+    return _by_cni(clusters, calico_federation, cilium_federation, lambda _clusters, _pods: Federation())(
+        clusters, probe_set
+    )

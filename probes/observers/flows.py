@@ -26,8 +26,8 @@ from meshproof.probes.observers.policy import flows as sending
 from meshproof.probes.observers.policy import pods as test_pods
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec
 from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.workloads import (
@@ -57,9 +57,9 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("flows", needs=["probe-pods", "flows"], rbac=_rules)
-def observe_flows(mesh: Mesh, probe_set: ProbeSet) -> Flows:
+def observe_flows(clusters: Clusters, probe_set: ProbeSet) -> Flows:
     """Probe every declared flow. New pods get `budgets.pod_ready` to become known to the policy engines."""
-    return FlowProber(mesh, lambda _nodes: probe_set).run(mesh.fleet.plan.budgets.pod_ready)
+    return FlowProber(clusters, lambda _nodes: probe_set).run(clusters.fleet.plan.budgets.pod_ready)
 
 
 @dataclass(frozen=True)
@@ -75,24 +75,24 @@ class FlowProber:
     """Probes the flows of a mesh's plan once.
 
     Args:
-        mesh: the clusters.
+        clusters: the clusters.
         probes_on: returns probe pods that include those on some nodes; the node "" is any node of its region.
     """
 
-    def __init__(self, mesh: Mesh, probes_on: Callable[[set[NodeKey]], ProbeSet]) -> None:
-        self._mesh, self._plan, self._probes_on = mesh, mesh.fleet.plan, probes_on
+    def __init__(self, clusters: Clusters, probes_on: Callable[[set[NodeKey]], ProbeSet]) -> None:
+        self._clusters, self._plan, self._probes_on = clusters, clusters.fleet.plan, probes_on
         self._endpoints: list[FlowEndpoint] = []
         self._specs: dict[FlowSpec, int] = {}
         self._gaps: list[Gap] = []
         self._unprobed: set[tuple[str, str, str]] = set()
-        lists = [(region, kind) for region in mesh.regions for kind in ("pods", "services")]
-        self._listed = dict(mesh.each(lists, lambda key: key[0], lambda api, key: api.items(f"/api/v1/{key[1]}")))
+        lists = [(region, kind) for region in clusters.regions for kind in ("pods", "services")]
+        self._listed = dict(clusters.each(lists, lambda key: key[0], lambda api, key: api.items(f"/api/v1/{key[1]}")))
 
     def run(self, settle: timedelta) -> Flows:
         """Send all probes, after waiting at most `settle` for the open flows of look-alikes. Raises ProbeError."""
         with ExitStack() as cleanup:
             senders = list(self._senders(cleanup))
-            found = self._mesh.each(senders, lambda each: self._node(each[1].source)[0], self._find_targets)
+            found = self._clusters.each(senders, lambda each: self._node(each[1].source)[0], self._find_targets)
             targets = [target.participant for _, result in found if isinstance(result, list) for target in result]
             probes = self._probes_on({(each.region, each.node) for each in targets if each.node})
             planned = [
@@ -100,8 +100,8 @@ class FlowProber:
             ]
             new = {index for index, each in enumerate(self._endpoints) if each.participant.listening and settle}
             early = [spec for spec in self._specs if spec.source in new and spec.must_pass and spec.kind == "connect"]
-            sending.await_flows(self._mesh, self._endpoints, early, within=settle)
-            batch = sending.probe_flows(self._mesh, self._endpoints, list(self._specs))
+            sending.await_flows(self._clusters, self._endpoints, early, within=settle)
+            batch = sending.probe_flows(self._clusters, self._endpoints, list(self._specs))
             trials = self._confirm_delays(planned, list(batch.trials))
         pairs = zip(self._specs, trials, strict=True)
         failed = [trial for spec, trial in pairs if spec.must_pass and trial.outcome not in sending.PASSED]
@@ -123,7 +123,7 @@ class FlowProber:
                     counts[flow, region] = len(running)
                 except ProbeError as error:
                     self._gap(flow, region, error)
-        may_enter = Capability.WORKLOAD_PROBES in self._mesh.fleet.effective_capabilities
+        may_enter = Capability.WORKLOAD_PROBES in self._clusters.fleet.effective_capabilities
         nodes = {key: [pod.node for pod in pods[:PODS_PER_ROLE] if may_enter] for key, pods in real.items()}
         probes = self._probes_on({(region, node) for (_, region), names in nodes.items() for node in names or [""]})
         missing: dict[tuple[PolicyRole | None, str], list[DeclaredFlow]] = {}
@@ -138,7 +138,7 @@ class FlowProber:
                 yield flow, FlowAttempt(flow.name, senders.get(pod, min(senders.values())), original)
             if omitted := counts[flow, region] - len(entered):
                 self._unprobed.add((flow.name, region, f"{omitted} of {counts[flow, region]} source pods"))
-        stand_ins = self._mesh.each(
+        stand_ins = self._clusters.each(
             missing, lambda key: key[1], lambda _api, key: self._look_alike(*key, probes, cleanup)
         )
         for (role, region), result in stand_ins:
@@ -164,11 +164,11 @@ class FlowProber:
             if pod.region == region and not pod.on_host and (known := self._describe(pod, probes)).role == name:
                 return known, pod
         kind = PeerKind.ROLE if name else PeerKind.NO_ROLE
-        planned = test_pods.define_test_pod(self._mesh.fleet, region, nodes[0], name, kind=kind)
-        pod = replace(planned.pod, namespace=look_alike_namespace(self._mesh.fleet, role))
-        cleanup.callback(test_pods.delete_test_pods, self._mesh, [pod])
+        planned = test_pods.define_test_pod(self._clusters.fleet, region, nodes[0], name, kind=kind)
+        pod = replace(planned.pod, namespace=look_alike_namespace(self._clusters.fleet, role))
+        cleanup.callback(test_pods.delete_test_pods, self._clusters, [pod])
         ports = [test_pods.UNDECLARED_PORT]
-        running, gaps = test_pods.start_test_pods(self._mesh, probes, [replace(planned, pod=pod)], ports)
+        running, gaps = test_pods.start_test_pods(self._clusters, probes, [replace(planned, pod=pod)], ports)
         if not running:
             raise ProbeError(gaps[0].error, gaps[0].reason)
         pod = running[0].pod
@@ -179,7 +179,7 @@ class FlowProber:
         (flow, attempt), home = sender, cluster.region
         end, source = FlowEnd.parse(flow.target), self._endpoints[attempt.source]
         if end.role:
-            regions = [home] if flow.same_region else [end.region] if end.region else self._mesh.regions
+            regions = [home] if flow.same_region else [end.region] if end.region else self._clusters.regions
             pods = {region: self._running(region, intent_of(self._plan).role(end.role)) for region in regions}
             if not any(pods.values()):
                 return f"no pod of {flow.target} is running"
@@ -263,7 +263,7 @@ class FlowProber:
         for timeout, kinds in ((sending.TIMEOUT_S, ["A"]), (2 * sending.TIMEOUT_S, ["AAAA", "A"])):  # repeats a failure
             queries = [[str(region.resolver), DNS_PORT, each, kind, "udp"] for kind in kinds for each in names]
             operation = {"op": "dns", "queries": queries, "timeout": timeout, "tries": sending.TRIES}
-            answers = run_operation(self._mesh.cluster(region.name), source.pod, operation)["answers"]
+            answers = run_operation(self._clusters.cluster(region.name), source.pod, operation)["answers"]
             for answer in answers:
                 if addresses := {value for _, kind, _, value in answer.get("answers", ()) if kind == "A"}:
                     return sorted(map(IPv4Address, addresses))
@@ -311,7 +311,7 @@ class FlowProber:
         budgets = [(each.trial, flow.latency) for flow, each in planned if flow.latency and each.trial is not None]
         for _ in range(RTT_SAMPLES - 1):
             slow = sorted({index for index, budget in budgets if (trials[index].rtt or 0) > budget.total_seconds()})
-            again = sending.quick_probe(self._mesh, self._endpoints, [specs[index] for index in slow])
+            again = sending.quick_probe(self._clusters, self._endpoints, [specs[index] for index in slow])
             for index, trial in zip(slow, again.trials, strict=True):
                 trials[index] = replace(trials[index], rtt=min(filter(None, (trials[index].rtt, trial.rtt))))
         return trials
@@ -329,7 +329,7 @@ class FlowProber:
 
         paths = [(a, b, each.port) for each in trials for a, b in permutations((each.source, each.target))]
         known = dict.fromkeys(path for path in paths if self._node(path[0]) in hosts)
-        results = self._mesh.each(known, lambda path: self._node(path[0])[0], look_up)
+        results = self._clusters.each(known, lambda path: self._node(path[0])[0], look_up)
         return tuple(each for _, each in results if isinstance(each, NodeRoute))
 
     def _list(self, region: str, kind: str) -> list[KubeObject]:
@@ -342,7 +342,7 @@ class FlowProber:
 
     def _describe(self, pod: ProbePod, probes: ProbeSet) -> Participant:
         assert pod.address is not None
-        role = CLIENT if client_role(self._mesh.fleet) and pod in probes.clients() else ""
+        role = CLIENT if client_role(self._clusters.fleet) and pod in probes.clients() else ""
         kind = PeerKind.NODE if pod.on_host else PeerKind.ROLE if role else PeerKind.NO_ROLE
         return Participant(pod.region, kind, pod.name, pod.address, role, pod.node, pod.namespace)
 
@@ -353,7 +353,7 @@ class FlowProber:
     def _add(self, participant: Participant, pod: ProbePod | None = None) -> int:
         """Return the index of an endpoint. A target without an agent may be a DNS server, and needs a name to query."""
         identity = (
-            pod.identity if pod else self._plan.region(participant.region or self._mesh.regions[0]).api_service_name
+            pod.identity if pod else self._plan.region(participant.region or self._clusters.regions[0]).api_service_name
         )
         if (endpoint := FlowEndpoint(participant, pod, identity=identity)) not in self._endpoints:
             self._endpoints.append(endpoint)

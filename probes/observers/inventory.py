@@ -12,8 +12,8 @@ from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.observer import Phase, observer
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -27,28 +27,28 @@ _RULES = [RbacRule("list", "", kind, None, "for the inventory") for kind in ("no
 
 
 @observer("inventory", phase=Phase.SNAPSHOT, needs=(), rbac=_RULES)
-def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
+def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
     """List the objects of all regions. A failed request becomes a gap for that region and resource."""
     gaps: list[Gap] = []
     objects: dict[tuple[str, str], list[KubeObject]] = {}
-    requests = [(region, collection) for region in mesh.regions for collection in COLLECTIONS]
+    requests = [(region, collection) for region in clusters.regions for collection in COLLECTIONS]
 
     def list_objects(cluster: Cluster, request: tuple[str, str]) -> list[KubeObject]:
         return cluster.items(f"/api/v1/{request[1]}")
 
-    for (region, collection), response in mesh.each(requests, lambda request: request[0], list_objects):
+    for (region, collection), response in clusters.each(requests, lambda request: request[0], list_objects):
         if isinstance(response, ProbeError):
             gaps.append(Gap.of(region, collection, response))
             response = []
         objects[region, collection] = response
-    pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in objects[region, "pods"]]
-    nodes = [(item, read_node(region, item)) for region in mesh.regions for item in objects[region, "nodes"]]
-    database = mesh.fleet.plan.database
+    pods = [(pod, read_pod(region, pod)) for region in clusters.regions for pod in objects[region, "pods"]]
+    nodes = [(item, read_node(region, item)) for region in clusters.regions for item in objects[region, "nodes"]]
+    database = clusters.fleet.plan.database
     hosts = {(pod.region, pod.node) for item, pod in pods if database and is_member(item, database, pod.region)}
     excluded = {
         (node.region, node.name): ExcludedNode(node, reason, (node.region, node.name) in hosts)
         for item, node in nodes
-        if (reason := exclusion_reason(mesh.fleet.plan.region(node.region), item, probe_set))
+        if (reason := exclusion_reason(clusters.fleet.plan.region(node.region), item, probe_set))
     }
     return Inventory(
         nodes=tuple(node for _, node in nodes if (node.region, node.name) not in excluded),
@@ -56,7 +56,9 @@ def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
         pods=tuple(
             pod for _, pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded
         ),
-        services=tuple(read_service(region, item) for region in mesh.regions for item in objects[region, "services"]),
+        services=tuple(
+            read_service(region, item) for region in clusters.regions for item in objects[region, "services"]
+        ),
         gaps=tuple(gaps),
     )
 

@@ -25,21 +25,21 @@ from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.inventory import TERMINAL_PHASES, read_pod
 from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.observers.routing.kernel import observe_kernels
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 OVERLAY_DEVICE = re.compile(r"flannel[.-]|cilium_(vxlan|geneve)$|vxlan\.calico$|weave|genev_sys_")
 TUNNEL_KINDS = ("vxlan", "geneve", "ipip")
 
 
-def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
+def observe_addressing(clusters: Clusters, _probe_set: ProbeSet) -> Addressing:
     """Read the pod CIDR of every node."""
 
     def read(cluster: Cluster) -> Addressing:
-        region = mesh.fleet.plan.region(cluster.region)
+        region = clusters.fleet.plan.region(cluster.region)
         return read_addressing(region, list_nodes(cluster, region.exclude_nodes), cluster.items("/api/v1/pods"))
 
-    return merge_regions(mesh, Addressing, read, "pod CIDRs")
+    return merge_regions(clusters, Addressing, read, "pod CIDRs")
 
 
 def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Iterable[KubeObject]) -> Addressing:
@@ -71,14 +71,14 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
     return Addressing(tuple(pools), tuple(blocks), tuple(gaps))
 
 
-def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
+def observe_configuration(clusters: Clusters, _probe_set: ProbeSet) -> MeshConfiguration:
     """Return empty settings: clusters have no ASN or cluster id and advertise nothing."""
-    return MeshConfiguration(tuple(map(MeshIdentity, mesh.regions)))
+    return MeshConfiguration(tuple(map(MeshIdentity, clusters.regions)))
 
 
-def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
+def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
     """Read the network devices of every node."""
-    kernels = observe_kernels(mesh, probe_set)
+    kernels = observe_kernels(clusters, probe_set)
     links = defaultdict(list)
     routed = {
         (*node, device)

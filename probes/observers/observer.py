@@ -18,8 +18,8 @@ from meshproof.model.catalogue import CatalogueError, enum_member
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -30,7 +30,7 @@ Facts = TypeVar("Facts", bound="DataclassInstance")
 
 P = TypeVar("P", bound=ProbePod | AgentPod)
 R = TypeVar("R")
-Observer: TypeAlias = Callable[[Mesh, ProbeSet], Any]
+Observer: TypeAlias = Callable[[Clusters, ProbeSet], Any]
 """Collects one fact family, given the cluster clients and the deployed probe pods."""
 
 ObserverT = TypeVar("ObserverT", bound=Observer)
@@ -64,7 +64,7 @@ class Family:
 
 
 _declared: dict[str, Family] = {}
-_RESERVED = ("plan", "fleet", "mesh", "probe_set", "provider", "evidence", "outages", "request")
+_RESERVED = ("plan", "fleet", "clusters", "probe_set", "provider", "evidence", "outages", "request")
 
 
 def observer(
@@ -150,9 +150,9 @@ def _predecessors(family: Family) -> tuple[str, ...]:
     return (*(name for name, other in _declared.items() if other.phase in phases), *family.after)
 
 
-def observe(family: str, mesh: Mesh, probe_set: ProbeSet) -> Any:
+def observe(family: str, clusters: Clusters, probe_set: ProbeSet) -> Any:
     """Gather a fact family, bypassing the run's cache. Raises KeyError for an unknown family."""
-    return families()[family].observe(mesh, probe_set)
+    return families()[family].observe(clusters, probe_set)
 
 
 def merge_facts(family: type[Facts], parts: Iterable[Facts]) -> Facts:
@@ -161,21 +161,21 @@ def merge_facts(family: type[Facts], parts: Iterable[Facts]) -> Facts:
     return family(**{f.name: tuple(item for part in facts for item in getattr(part, f.name)) for f in fields(family)})
 
 
-def merge_regions(mesh: Mesh, family: type[Facts], read: Callable[[Cluster], Facts], what: str) -> Facts:
+def merge_regions(clusters: Clusters, family: type[Facts], read: Callable[[Cluster], Facts], what: str) -> Facts:
     """Read every cluster and merge the results. Each failure becomes a gap for `what`."""
     parts = (
         _only_gap(family, Gap.of(region, what, result)) if isinstance(result, ProbeError) else result
-        for region, result in mesh.each_region(read)
+        for region, result in clusters.each_region(read)
     )
     return merge_facts(family, parts)
 
 
 def merge_parts(
-    mesh: Mesh, family: type[Facts], readers: Mapping[str, Callable[[Cluster], Facts]], owner: str
+    clusters: Clusters, family: type[Facts], readers: Mapping[str, Callable[[Cluster], Facts]], owner: str
 ) -> Facts:
     """Run each part's reader in every cluster and merge the results. A failure is a gap for "PART of OWNER" only."""
-    tasks = [(region, part) for region in mesh.regions for part in readers]
-    results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
+    tasks = [(region, part) for region in clusters.regions for part in readers]
+    results = clusters.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
     parts = (
         _only_gap(family, Gap.of(region, f"{part.replace('_', ' ')} of {owner}", result, (part,)))
         if isinstance(result, ProbeError)
@@ -192,7 +192,7 @@ def _only_gap(family: type[Facts], gap: Gap) -> Facts:
 def node_results(
     results: Iterable[tuple[P, R | ProbeError]], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()
 ) -> Iterator[tuple[P, R]]:
-    """Yield the results of `Mesh.each` that are no errors. Each error adds a gap for `what` on its pod's node."""
+    """Yield the results of `Clusters.each` that are no errors. Each error adds a gap for `what` on its pod's node."""
     for pod, result in results:
         if isinstance(result, ProbeError):
             gaps.append(Gap.of_node(pod.region, pod.node, what, result, parts))

@@ -14,7 +14,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome, SampleKind, ServiceSample
 from meshproof.probes.runtime.agent_client import Operation, column, run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 3.0
@@ -36,7 +36,7 @@ class ServicePath:
 
 
 def sample_services(
-    mesh: Mesh, pods: Iterable[ProbePod], paths: Iterable[ServicePath]
+    clusters: Clusters, pods: Iterable[ProbePod], paths: Iterable[ServicePath]
 ) -> tuple[tuple[ServiceSample, ...], list[Gap]]:
     """Sample the paths from one probe pod per node. Errors become gaps of the part "samples"."""
     by_node: defaultdict[tuple[str, str], list[ServicePath]] = defaultdict(list)
@@ -49,7 +49,7 @@ def sample_services(
 
     samples: list[ServiceSample] = []
     gaps: list[Gap] = []
-    for pod, result in mesh.each([x for x in pods if (x.region, x.node) in by_node], lambda pod: pod.region, run):
+    for pod, result in clusters.each([x for x in pods if (x.region, x.node) in by_node], lambda pod: pod.region, run):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, f"samples from node {pod.node}", result, ("samples",), node=pod.node))
         else:

@@ -29,7 +29,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import NodeKey
 from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import Operation, run_without_control
-from meshproof.probes.runtime.mesh import Mesh, region_pool
+from meshproof.probes.runtime.clusters import Clusters, region_pool
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -65,7 +65,7 @@ INIT_SCRIPT = (
 )
 
 
-def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
+def deploy(clusters: Clusters, per_node: int = 1) -> ProbeSet:
     """Create probe pods on every Ready node and wait for their listeners. A node where this fails becomes a gap.
 
     Each node gets `per_node` pods, a hostNetwork pod if node probes are enabled, and a client pod if the client role
@@ -74,29 +74,29 @@ def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
     Raises:
         ProbeError: no pod became ready; the created objects are deleted first.
     """
-    probe_set = create_probe_pods(mesh, per_node)
+    probe_set = create_probe_pods(clusters, per_node)
     try:
-        return wait_ready(mesh, probe_set)
+        return wait_ready(clusters, probe_set)
     except BaseException:
         with suppress(ProbeError):  # report the original error
-            remove(mesh, probe_set)
+            remove(clusters, probe_set)
         raise
 
 
 def create_probe_pods(
-    mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL, only: Container[NodeKey] | None = None
+    clusters: Clusters, per_node: int = 1, ttl: timedelta = POD_TTL, only: Container[NodeKey] | None = None
 ) -> ProbeSet:
     """Create probe pods that exit after `ttl`, without waiting for them. Raises ProbeError if none can be created.
 
     `only` limits them to some nodes, among which "" stands for the first of its region. The set may then be empty.
     """
-    run = run_label(mesh.run_id)
+    run = run_label(clusters.run_id)
     expires = (datetime.now(UTC) + ttl).isoformat(timespec="seconds")
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
     created_namespaces = []
-    for region, prepared in mesh.observe_regions(
-        lambda cluster: _prepare(mesh.fleet, cluster), gaps, "probe pods"
+    for region, prepared in clusters.observe_regions(
+        lambda cluster: _prepare(clusters.fleet, cluster), gaps, "probe pods"
     ).items():
         if prepared.namespace_created:
             created_namespaces.append(region)
@@ -105,28 +105,28 @@ def create_probe_pods(
         )
         for node in prepared.nodes:
             if only is None or (region, node) in only or ((region, "") in only and node == prepared.nodes[0]):
-                planned += pods_for(mesh.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
+                planned += pods_for(clusters.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
     created = []
-    for pod, outcome in mesh.each(
+    for pod, outcome in clusters.each(
         planned,
         lambda pod: pod.region,
-        lambda cluster, pod: create(cluster, pod, pod_manifest(mesh.fleet, pod, run, expires, ttl)),
+        lambda cluster, pod: create(cluster, pod, pod_manifest(clusters.fleet, pod, run, expires, ttl)),
     ):
         if isinstance(outcome, ProbeError):
             gaps.append(Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", outcome, node=pod.node))
         else:
             created.append(pod)
     probe_set = ProbeSet(
-        run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl
+        run, clusters.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl
     )
     if not created and only is None:
         with suppress(ProbeError):
-            remove(mesh, probe_set)
+            remove(clusters, probe_set)
         raise ProbeError("no probe pod could be created anywhere: " + (gaps[0].error if gaps else "there is no node"))
     return probe_set
 
 
-def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
+def wait_ready(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
     """Wait for the pods to run and start their listeners. A set that is already ready is returned unchanged.
 
     Raises:
@@ -136,7 +136,7 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
         return probe_set
     ready: list[ProbePod] = []
     gaps = list(probe_set.gaps)
-    for region, outcome in mesh.observe_regions(
+    for region, outcome in clusters.observe_regions(
         lambda cluster: _start_region(cluster, probe_set, within), gaps, "probe pods"
     ).items():
         for pod, listening in outcome:
@@ -152,7 +152,7 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
     return replace(probe_set, pods=tuple(ready), gaps=tuple(gaps))
 
 
-def restore(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
+def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
     """Refresh the pods' addresses and restart their listeners after a node reboot.
 
     A pod that does not recover becomes a gap. Raises ProbeError as `wait_ready`.
@@ -160,13 +160,13 @@ def restore(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
     pending = replace(probe_set, pods=tuple(replace(pod, address=None) for pod in probe_set.pods))
     # Until its kubelet reports again, the API shows a pod as ready at its old address.
     return poll(
-        lambda: wait_ready(mesh, pending),
+        lambda: wait_ready(clusters, pending),
         until=lambda restored: restored.gaps == probe_set.gaps,
         within=POD_READY_TIMEOUT,
     )
 
 
-def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
+def remove(clusters: Clusters, probe_set: ProbeSet) -> None:
     """Delete a run's pods in every cluster, and a temporary namespace that no other pod uses.
 
     Raises:
@@ -176,19 +176,19 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
 
     def clear(cluster: Cluster) -> None:
         # List by label: a create request whose response was lost may still have succeeded.
-        for namespace in namespaces(mesh.fleet, cluster.region):
+        for namespace in namespaces(clusters.fleet, cluster.region):
             pods = cluster.items(_pods_path(namespace), labelSelector=selector)
             paths = [_pod_path(namespace, pod["metadata"]["name"]) for pod in pods]
             map_concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths, limit=IDLE_CONNECTIONS)
         if cluster.region in probe_set.created_namespaces:
             release_namespace(cluster, probe_set.namespace)
 
-    failures = [error for _region, error in mesh.each_region(clear) if isinstance(error, ProbeError)]
+    failures = [error for _region, error in clusters.each_region(clear) if isinstance(error, ProbeError)]
     if failures:
         raise failures[0]
 
 
-def delete_expired(mesh: Mesh) -> tuple[str, ...]:
+def delete_expired(clusters: Clusters) -> tuple[str, ...]:
     """Delete the expired pods of earlier runs; return them as "REGION/NAMESPACE/POD". Their namespace is reused.
 
     Raises:
@@ -197,7 +197,7 @@ def delete_expired(mesh: Mesh) -> tuple[str, ...]:
 
     def clear(cluster: Cluster) -> list[str]:
         removed = []
-        for pod_namespace in namespaces(mesh.fleet, cluster.region):
+        for pod_namespace in namespaces(clusters.fleet, cluster.region):
             for pod in cluster.items(_pods_path(pod_namespace), labelSelector=f"{OWNED}=true"):
                 if expired(pod):
                     cluster.delete(_pod_path(pod_namespace, pod["metadata"]["name"]), grace_seconds=0)
@@ -205,7 +205,7 @@ def delete_expired(mesh: Mesh) -> tuple[str, ...]:
         return removed
 
     deleted: list[str] = []
-    for _region, outcome in mesh.each_region(clear):
+    for _region, outcome in clusters.each_region(clear):
         if isinstance(outcome, ProbeError):
             raise outcome
         deleted += outcome

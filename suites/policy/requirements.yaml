@@ -115,7 +115,7 @@ requirements:
       observation: >-
         Subtracts `policy.allow` from the flows that the rules allow between database pods, for ingress and egress
         separately. Probes adjacent and well-known ports between database pods over TCP, UDP and, if available, SCTP,
-        sends ICMP echoes, and scans ports as set by `--policy-sweep`. Without `probes.workload_access`, test pods send
+        sends ICMP echoes, and scans ports as set by `--port-scan`. Without `probes.workload_access`, test pods send
         the probes.
       met: No rule allows an undeclared flow, and every undeclared probe is denied while its positive controls pass.
       violated: The policies allow an undeclared flow, or a probe or scan reaches an undeclared port.

@@ -17,8 +17,8 @@ from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import native
 from meshproof.probes.observers.inventory import observe_inventory
 from meshproof.probes.observers.reachability.matrix import observe_reachability
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.provision.errors import ProvisionError
 from meshproof.suites.addressing.test_allocation import test_planned_nodes_are_ready
@@ -77,7 +77,7 @@ def observe(plan, *extra):
         lists = {"/api/v1/nodes": nodes, "/api/v1/pods": pods}
         return SimpleNamespace(region=name, items=lambda path: lists.get(path, []))
 
-    mesh = Mesh(SimpleNamespace(plan=plan, clusters=[cluster("r1"), cluster("r2")]), "run")
+    mesh = Clusters(SimpleNamespace(plan=plan, clusters=[cluster("r1"), cluster("r2")]), "run")
     mesh.cluster = cluster
     probes = ProbeSet("run", "meshproof", (NOW + POD_TTL).isoformat(), ())
     observed = SimpleNamespace(
@@ -220,7 +220,7 @@ def test_blocked_probes_are_not_sent(monkeypatch):
     """Their loss would be diagnosed as a partition, which stops the database checks."""
     pods = tuple(ProbePod(end.region, node, "a", node, False, end.address) for end in PODS for node in "xy")
     fleet = Fleet(plan_for("eks", underlay={"probe_traffic": False}), "attach", (), frozenset())
-    mesh = Mesh(fleet, "run")
+    mesh = Clusters(fleet, "run")
     monkeypatch.setattr(mesh, "each", lambda items, *_: [(item, ProbeError("not run")) for item in items])
     matrix = observe_reachability(mesh, ProbeSet("run", "a", "", pods))
     assert {(probe.source, probe.target) for probe in matrix.probes} == {(0, 1), (1, 0), (2, 3), (3, 2)}

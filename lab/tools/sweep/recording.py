@@ -19,7 +19,7 @@ from meshproof.fixtures.run import RUN
 from meshproof.lab.tools.sweep.transport import InjectionPoint, Responses, SweepTransport
 from meshproof.model.fleet import Fleet
 from meshproof.probes.observers.observer import observe
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.serialization import from_json, to_json
 
@@ -47,31 +47,31 @@ class SweepRecording:
     responses: dict[str, Responses] = field(default_factory=dict)
     live: dict[str, dict[InjectionPoint, Any]] = field(default_factory=dict)
 
-    def observe(self, family: str, mesh: Mesh, transport: SweepTransport) -> Any:
+    def observe(self, family: str, clusters: Clusters, transport: SweepTransport) -> Any:
         """Run the real observer; returns the facts, or the exception that makes their checks inconclusive."""
         with transport.installed():
             try:
-                return observe(family, mesh, self.probe_set)
+                return observe(family, clusters, self.probe_set)
             except Exception as error:
                 return error
 
-    def record(self, family: str, mesh: Mesh) -> Any:
+    def record(self, family: str, clusters: Clusters) -> Any:
         """Observe a family, and also record the requests that are only made after another has failed."""
         first = SweepTransport({}, self.run_id, "all")
-        facts = self.observe(family, mesh, first)
+        facts = self.observe(family, clusters, first)
         if isinstance(facts, Exception):
             raise facts
         if any(request.kind == "stream" for request in first.counts):
             points = (InjectionPoint(request, name) for request in first.counts for name in request.failures)
             self.live[family] = {
-                point: self.observe(family, mesh, SweepTransport({}, self.run_id, "all", point)) for point in points
+                point: self.observe(family, clusters, SweepTransport({}, self.run_id, "all", point)) for point in points
             }
             return facts
         self.responses[family] = first.responses
         torn_down = any(TEARDOWN.search(request.content) for request in first.counts)
         for request in () if torn_down else first.counts:
             self.observe(
-                family, mesh, SweepTransport(first.responses, self.run_id, "new", InjectionPoint(request, "error"))
+                family, clusters, SweepTransport(first.responses, self.run_id, "new", InjectionPoint(request, "error"))
             )
         return facts
 
@@ -114,7 +114,7 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
 
     def recorded(family: str, *_: object) -> object:
         if family != "networks" and family in (config.option.family or [family]):
-            facts = recording.record(family, source.mesh(run, fleet))
+            facts = recording.record(family, source.clusters(run, fleet))
         else:
             facts = unrecorded(family, run, fleet)
         recording.facts[family] = deepcopy(facts)  # checks attach their caches to facts

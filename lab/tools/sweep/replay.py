@@ -16,7 +16,7 @@ from meshproof.model.cache import cached_on_facts
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Outcome, Verdict
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 
 
 class ReplayedVerdict(NamedTuple):
@@ -117,13 +117,13 @@ def _observations(
         result.requests, result.points = len({point.request for point in live}), len(live)
         yield from live.items()
         return
-    with closing(Mesh(recording.fleet, recording.run_id, lambda: recording.facts["networks"])) as mesh:
+    with closing(Clusters(recording.fleet, recording.run_id, lambda: recording.facts["networks"])) as clusters:
         control = SweepTransport(recording.responses[family], recording.run_id)
-        yield None, recording.observe(family, mesh, control)
+        yield None, recording.observe(family, clusters, control)
         result.requests = len(control.counts)
         result.flips += (f"not repeatable | {request}" for request in control.unrecorded)
         for point in () if result.flips else select_points(control.counts, sample):
             transport = SweepTransport(control.responses, recording.run_id, point=point)
-            yield point, recording.observe(family, mesh, transport)
+            yield point, recording.observe(family, clusters, transport)
             result.points += point.request in transport.counts
             result.compound += bool(transport.unrecorded)

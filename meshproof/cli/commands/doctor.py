@@ -22,7 +22,7 @@ from meshproof.model.formatting import format_list
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision import provider
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.model import Environment
@@ -60,8 +60,8 @@ def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool
         fleet = connect_existing(environment)
         if disruption:
             fleet = provider.allow_disruption(fleet, fleet.plan.name)
-        with closing(Mesh(fleet, "doctor")) as mesh:
-            diagnostics = _examine(mesh, shlex.quote(str(file)))
+        with closing(Clusters(fleet, "doctor")) as clusters:
+            diagnostics = _examine(clusters, shlex.quote(str(file)))
     results = predict_coverage(fleet, all_outages=outages == "all")
     tiers = tier_coverage(fleet, all_outages=outages == "all")
     gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
@@ -92,7 +92,7 @@ def connect_existing(environment: Environment) -> Fleet:
     )
 
 
-def _examine(mesh: Mesh, file: str) -> dict[str, list[Diagnostic]]:
+def _examine(clusters: Clusters, file: str) -> dict[str, list[Diagnostic]]:
     """Return the diagnostics by region."""
     diagnostics = {
         each.region: [
@@ -100,20 +100,20 @@ def _examine(mesh: Mesh, file: str) -> dict[str, list[Diagnostic]]:
         ]
         if each.version
         else []
-        for each in preflight.identify_clusters(mesh)
+        for each in preflight.identify_clusters(clusters)
     }
 
     def examine(cluster: Cluster) -> None:
         found = diagnostics[cluster.region]
-        preflight.require_permissions(mesh, cluster, file)
+        preflight.require_permissions(clusters, cluster, file)
         found.append(Diagnostic("ok", "required RBAC permissions"))
-        for rule in preflight.denied_optional_rules(mesh, cluster):
-            command = preflight.grant_command(mesh, cluster.region, file)
+        for rule in preflight.denied_optional_rules(clusters, cluster):
+            command = preflight.grant_command(clusters, cluster.region, file)
             found.append(Diagnostic("warning", f"may not {rule}, needed {rule.purpose}; run {command}"))
-        preflight.check_namespaces(mesh, cluster)
-        found += dict.fromkeys(check_admission(mesh.fleet, cluster))
+        preflight.check_namespaces(clusters, cluster)
+        found += dict.fromkeys(check_admission(clusters.fleet, cluster))
 
-    for region, error in mesh.each_region(examine):
+    for region, error in clusters.each_region(examine):
         if isinstance(error, ProbeError):
             diagnostics[region].append(Diagnostic("error", redact(str(error)).removeprefix(f"{region}: ")))
     return diagnostics

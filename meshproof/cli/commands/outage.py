@@ -21,7 +21,7 @@ from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import PARTITION_MODES
@@ -116,10 +116,10 @@ def read_placement(fleet: Fleet) -> Database:
     run = f"plan-{token_hex(3)}"
     try:
         with ExitStack() as stack:
-            mesh = stack.enter_context(closing(Mesh(fleet, run)))
+            clusters = stack.enter_context(closing(Clusters(fleet, run)))
             stack.callback(journal_probes(fleet, run).heal)
-            probe_set = deploy.deploy(mesh)
-            stack.callback(deploy.remove, mesh, probe_set)
-            return stack.enter_context(closing(open_database(mesh, probe_set))).read_placement()
+            probe_set = deploy.deploy(clusters)
+            stack.callback(deploy.remove, clusters, probe_set)
+            return stack.enter_context(closing(open_database(clusters, probe_set))).read_placement()
     except ProbeError as error:
         return Database(database_of(fleet.plan).engine, gaps=(Gap.of("", "placement", error),))

@@ -25,7 +25,7 @@ from meshproof.model.verdict import Outcome, worst_outcome
 from meshproof.probes.observers.flows import FlowProber
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.policy_checks import check_declared_flow
@@ -59,9 +59,9 @@ def probe(file: Path, source: str, target: str, **options: Any) -> int:
         raise ProvisionError(f"probe {verdict.observed}", where=str(file))
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the pods are deleted
     try:
-        with closing(Mesh(fleet, f"probe-{secrets.token_hex(3)}")) as mesh, _probe_pods(mesh) as probes_on:
-            flows = FlowProber(mesh, probes_on).run(settle=timedelta(0))
-            verdicts = list(FlowEvaluator(fleet.plan, flows, policies := read_policies(mesh)).verdicts(flow))
+        with closing(Clusters(fleet, f"probe-{secrets.token_hex(3)}")) as clusters, _probe_pods(clusters) as probes_on:
+            flows = FlowProber(clusters, probes_on).run(settle=timedelta(0))
+            verdicts = list(FlowEvaluator(fleet.plan, flows, policies := read_policies(clusters)).verdicts(flow))
     except ProbeError as error:
         raise ProvisionError(redact(str(error)), where=str(file), remedy=f"run `meshproof doctor {file}`") from error
     for gap in policies.gaps[:1]:
@@ -72,20 +72,20 @@ def probe(file: Path, source: str, target: str, **options: Any) -> int:
 
 
 @contextmanager
-def _probe_pods(mesh: Mesh) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
+def _probe_pods(clusters: Clusters) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
     """Yield a function that starts probe pods on further nodes, and returns all that run."""
-    probes = ProbeSet(mesh.run_id, mesh.fleet.probe_namespace, "", (), created_namespaces=mesh.regions)
+    probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", (), created_namespaces=clusters.regions)
 
     def probes_on(nodes: set[NodeKey]) -> ProbeSet:
         nonlocal probes
         if missing := nodes - {(pod.region, pod.node) for pod in probes.pods}:
-            added = deploy.wait_ready(mesh, deploy.create_probe_pods(mesh, only=missing))
+            added = deploy.wait_ready(clusters, deploy.create_probe_pods(clusters, only=missing))
             probes = replace(added, pods=(*probes.pods, *added.pods))
         return probes
 
-    journal = journal_probes(mesh.fleet, mesh.run_id)
+    journal = journal_probes(clusters.fleet, clusters.run_id)
     try:
         yield probes_on
     finally:
-        deploy.remove(mesh, probes)
+        deploy.remove(clusters, probes)
         journal.path.unlink(missing_ok=True)

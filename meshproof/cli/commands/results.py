@@ -1,4 +1,4 @@
-"""`meshproof report`, `diff`, `sign`, `verify` and `upload`: work with the folder of a finished run."""
+"""`meshproof report`, `diff`, `sign`, `verify-report` and `upload`: work with the folder of a finished run."""
 
 from pathlib import Path
 
@@ -84,7 +84,7 @@ def sign(run: Path, key: Path) -> None:
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Require a signature by a key in this file; see ALLOWED SIGNERS in ssh-keygen(1).",
 )
-def verify(run: Path, allowed_signers: Path | None) -> None:
+def verify_report(run: Path, allowed_signers: Path | None) -> None:
     """Check that no file of the run folder RUN was modified, removed or added.
 
     The exit code is 0 if the folder is intact, whatever its gate result, and otherwise 4.

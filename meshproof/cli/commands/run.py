@@ -16,7 +16,7 @@ RECORDING = Path(__file__).parents[2] / "demo"
 @click.option("--env", type=click.Path(), help="The environment, as an option instead of an argument.")
 @click.option("--allow-disruption", metavar="NAME", help="Run disruptive checks too. NAME is the environment's name.")
 @click.option(
-    "--policy-sweep",
+    "--port-scan",
     type=click.Choice(["none", "sample", "all"]),
     help="Which TCP ports to scan between database pods.  [default: sample]",
 )

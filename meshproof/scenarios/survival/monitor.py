@@ -22,7 +22,7 @@ from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.formation.workloads import read_pods
 from meshproof.probes.observers.routing.kernel import routed_prefixes
 from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 CONNECT_INTERVAL = timedelta(milliseconds=250)
@@ -71,8 +71,8 @@ class ProbeMonitor:
     Sampling errors never abort an experiment.
     """
 
-    def __init__(self, mesh: Mesh, probe_set: ProbeSet, database: DatabaseAdapter) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet, database: DatabaseAdapter) -> None:
+        self._clusters = clusters
         self._database = database
         self.use(probe_set)
         self._stopped = threading.Event()
@@ -83,7 +83,7 @@ class ProbeMonitor:
         """Observe through these pods from the next `start` on."""
         self._pods = {pod.region: pod for pod in reversed(probe_set.on_pods())}
         # With native routing, the routes to other regions are in the VPC and not on the nodes.
-        hosts = () if self._mesh.fleet.plan.vpc_routes_pods else probe_set.on_hosts()
+        hosts = () if self._clusters.fleet.plan.vpc_routes_pods else probe_set.on_hosts()
         self._hosts = {pod.region: pod for pod in reversed(hosts)}
 
     def start(self) -> MonitorSamples:
@@ -112,9 +112,9 @@ class ProbeMonitor:
 
     def pods(self) -> tuple[DatabasePod, ...]:
         """List the database pods. Raises ProbeError."""
-        database = database_of(self._mesh.fleet.plan)
+        database = database_of(self._clusters.fleet.plan)
         all_pods: list[DatabasePod] = []
-        for _, pods in self._mesh.each_region(lambda cluster: read_pods(cluster, database)):
+        for _, pods in self._clusters.each_region(lambda cluster: read_pods(cluster, database)):
             if isinstance(pods, ProbeError):
                 raise pods
             all_pods += pods
@@ -122,7 +122,7 @@ class ProbeMonitor:
 
     def logs(self) -> Mapping[str, str | ProbeError]:
         """Return the log tail, or the error, of each database pod and dependency, keyed by "REGION.POD"."""
-        plan = self._mesh.fleet.plan
+        plan = self._clusters.fleet.plan
         database, policy = database_of(plan), plan.policy or PolicyPlan()
         needed = {flow.target for flow in policy.allow if flow.source == DATABASE}
         labels = {(role.key, role.value) for role in policy.roles if role.name in needed}
@@ -142,12 +142,12 @@ class ProbeMonitor:
 
         tails: dict[str, str | ProbeError] = {}
         targets: list[tuple[str, KubeObject]] = []
-        for region, pods in self._mesh.each_region(list_pods):
+        for region, pods in self._clusters.each_region(list_pods):
             if isinstance(pods, ProbeError):
                 tails[region] = pods
             else:
                 targets += ((region, pod) for pod in pods)
-        for (region, pod), tail in self._mesh.each(targets, lambda item: item[0], log):
+        for (region, pod), tail in self._clusters.each(targets, lambda item: item[0], log):
             tails[f"{region}.{pod['metadata']['name']}"] = tail
         return tails
 
@@ -181,10 +181,10 @@ class ProbeMonitor:
         self._samples.ranges.extend(self._database.sample_ranges(region))
 
     def _sample_routes(self, region: str) -> None:
-        plan = self._mesh.fleet.plan
+        plan = self._clusters.fleet.plan
         read = {Cni.CALICO_BGP: routed_prefixes, Cni.CILIUM_CLUSTERMESH: tunnelled_prefixes}[plan.cni]
         at = time.monotonic()
-        prefixes = read(self._mesh.cluster(region), self._hosts[region], plan)
+        prefixes = read(self._clusters.cluster(region), self._hosts[region], plan)
 
         def count_routes(remote: RegionPlan) -> int:
             return sum(covers(remote.pod_cidrs, prefix) for prefix in prefixes)
@@ -194,7 +194,7 @@ class ProbeMonitor:
         )
 
     def _watch(self, region: str) -> None:
-        plan, pod = self._mesh.fleet.plan, self._pods[region]
+        plan, pod = self._clusters.fleet.plan, self._pods[region]
         targets = [pod for other, pod in self._pods.items() if other != region]
         server = str(plan.region(region).resolver)
         names = {other.name: headless_name(plan, other.name) for other in plan.regions}
@@ -208,7 +208,7 @@ class ProbeMonitor:
         }
         parser = WatchParser(region, [pod.region for pod in targets], list(names), self._stopped, self._samples)
         run_agent(
-            self._mesh.cluster(region), pod.namespace, pod.name, [operation], within=WATCH_TIMEOUT, on_stdout=parser
+            self._clusters.cluster(region), pod.namespace, pod.name, [operation], within=WATCH_TIMEOUT, on_stdout=parser
         )
 
 

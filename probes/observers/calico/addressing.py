@@ -6,8 +6,8 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
 from meshproof.probes.observers.observer import merge_regions
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_group, calico_objects
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_BLOCK_SIZE = 26
@@ -15,9 +15,9 @@ VIRTUAL = "virtual"
 MODES = {"Always": "always", "CrossSubnet": "cross-subnet", "Never": "never"}
 
 
-def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
+def observe_addressing(clusters: Clusters, _probe_set: ProbeSet) -> Addressing:
     """Read the IPPools, IPAMBlocks and BlockAffinities of every region."""
-    return merge_regions(mesh, Addressing, _observe, "pools and blocks")
+    return merge_regions(clusters, Addressing, _observe, "pools and blocks")
 
 
 def _observe(cluster: Cluster) -> Addressing:

@@ -11,8 +11,8 @@ from meshproof.model.facts import AddressPool, Component, Components, Datapath, 
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.control_plane.workloads import read_workload
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_group, calico_namespace, calico_objects
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -22,15 +22,15 @@ TUNNELS = {("vxlan", "vxlan.calico"): "vxlan", ("ipip", "tunl0"): "ipip"}
 FOREIGN_DEVICE = re.compile(r"flannel[.-]|cni0$|cilium_|lxc|weave|kube-bridge$|antrea-|ovn|genev_sys_|eni[0-9a-f]{11}$")
 
 
-def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
+def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
     """Read statuses and workloads from the API server, and interfaces from each node's probe pod."""
     components: list[Component] = []
     pools: dict[str, list[AddressPool]] = {}
     gaps: list[Gap] = []
-    for region, result in mesh.observe_regions(_observe, gaps, "Calico's components").items():
+    for region, result in clusters.observe_regions(_observe, gaps, "Calico's components").items():
         components += result[0]
         pools[region] = result[1]
-    kernels = observe_kernels(mesh, probe_set, NO_TABLE)
+    kernels = observe_kernels(clusters, probe_set, NO_TABLE)
     by_node: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
     for link in kernels.links:
         by_node[link.region, link.node].append(link)

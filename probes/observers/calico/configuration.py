@@ -6,8 +6,8 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import BgpPeering, MeshConfiguration, MeshIdentity, NodeOverride
 from meshproof.probes.observers.observer import merge_regions
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_group, calico_node_pods, calico_objects
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_AS = 64512
@@ -16,9 +16,9 @@ REFLECTOR_ANNOTATION = "projectcalico.org/RouteReflectorClusterID"
 TUNNEL_SOURCES_VARIABLE = "FELIX_EXTERNALNODESCIDRLIST"
 
 
-def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
+def observe_configuration(clusters: Clusters, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the BGP settings, node overrides and BGPPeers of every region."""
-    return merge_regions(mesh, MeshConfiguration, read_configuration, "mesh configuration")
+    return merge_regions(clusters, MeshConfiguration, read_configuration, "mesh configuration")
 
 
 def read_configuration(cluster: Cluster) -> MeshConfiguration:

@@ -52,8 +52,8 @@ from meshproof.probes.observers.tls.certificates import (
     verify_certificate,
 )
 from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_group, calico_objects
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -132,11 +132,11 @@ class _ClusterState:
     writable: tuple[str, ...]
 
 
-def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
+def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
     """Read configurations, Typha logs and RBAC permissions, then probe each API server from the other regions."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     gaps: list[Gap] = []
-    views = mesh.observe_regions(_observe, gaps, "federation")
+    views = clusters.observe_regions(_observe, gaps, "federation")
     unread: dict[str, object] = {mesh_name(plan.region(gap.region)): gap.as_error() for gap in gaps}
     by_name = {mesh_name(plan.region(region)): view for region, view in views.items()}
     unread |= {name: NO_API_ADDRESS for name, view in by_name.items() if not view.api_addresses}
@@ -156,17 +156,17 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
             else:
                 remotes.append(read_remote(region, remote, state))
     links = {(remote.region, remote.remote): remote for remote in remotes}
-    endpoints = {region: _remote_api_servers(plan, region, views) for region in mesh.regions}
-    test_service = create_global_service(mesh, probe_set, FEDERATED) if federates else GlobalTestService(FEDERATED)
+    endpoints = {region: _remote_api_servers(plan, region, views) for region in clusters.regions}
+    test_service = create_global_service(clusters, probe_set, FEDERATED) if federates else GlobalTestService(FEDERATED)
     # The threads overlap the timeouts if a region is unreachable.
     with ExitStack() as cleanup, ThreadPoolExecutor(max_workers=2) as executor:
-        cleanup.callback(delete_global_service, mesh, test_service)
-        connect_future = executor.submit(probe_datastores, mesh, probe_set, endpoints)
+        cleanup.callback(delete_global_service, clusters, test_service)
+        connect_future = executor.submit(probe_datastores, clusters, probe_set, endpoints)
         balance_future = executor.submit(
-            probe_global_service, mesh, probe_set, test_service, probe_set.on_pods(), remotes
+            probe_global_service, clusters, probe_set, test_service, probe_set.on_pods(), remotes
         )
-        certificates, trials, tls_gaps = _probe_tls(mesh, probe_set, views, links)
-        services, service_gaps = observe_services(mesh)
+        certificates, trials, tls_gaps = _probe_tls(clusters, probe_set, views, links)
+        services, service_gaps = observe_services(clusters)
         connects, connect_gaps = connect_future.result()
         balance, balance_gaps = balance_future.result()
     return Federation(
@@ -364,13 +364,13 @@ def _remote_api_servers(plan: Plan, region: str, views: Mapping[str, _ClusterSta
 
 
 def _probe_tls(
-    mesh: Mesh,
+    clusters: Clusters,
     probe_set: ProbeSet,
     views: Mapping[str, _ClusterState],
     links: Mapping[tuple[str, str], RemoteCluster],
 ) -> tuple[list[DatastoreCertificate], list[AccessTrial], list[Gap]]:
     """Probe every API server as an unauthorized client from each other region, preferably from a node."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     untrusted = self_signed_credential("meshproof-untrusted")
     request = DRY_RUN_REQUEST % (len(DRY_RUN_BODY), DRY_RUN_BODY)
     sources = {pod.region: pod for pod in reversed((*probe_set.on_hosts(), *probe_set.on_pods()))}
@@ -390,7 +390,9 @@ def _probe_tls(
     certificates: list[DatastoreCertificate] = []
     trials: list[AccessTrial] = []
     gaps: list[Gap] = []
-    for pod, result in mesh.each([pod for pod in sources.values() if targets(pod.region)], lambda pod: pod.region, run):
+    for pod, result in clusters.each(
+        [pod for pod in sources.values() if targets(pod.region)], lambda pod: pod.region, run
+    ):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, "TLS probes of remote API servers", result, ("trials", "certificates")))
             continue
@@ -402,7 +404,7 @@ def _probe_tls(
                     AccessTrial(name, pod.region, credential, AccessKind.CONNECT, *classify_handshake(handshake))
                 )
             link = links.get((pod.region, mesh_name(plan.region(name))))
-            ca_bundle = mesh.cluster(name).ca_bundle
+            ca_bundle = clusters.cluster(name).ca_bundle
             anonymous = handshakes[index * len(_UNAUTHORIZED)]
             certificates.append(verify_api_certificate(name, pod.region, address, anonymous, ca_bundle, link))
     return certificates, trials, gaps

@@ -14,8 +14,8 @@ from meshproof.model.facts.routing import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import Rows
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.routing.kernel import observe_kernels
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import CONTAINER, AgentPod, calico_agents
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows, reducing_command
 
@@ -25,17 +25,19 @@ _SETS = f'{{ ipset save; nft -j list sets; {_BPF_ROUTES}; }} 2>/dev/null | reduc
 """Felix uses ipset, nftables or BPF maps, depending on its mode, so the other commands may fail."""
 
 
-def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
+def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:
     """Read routes and devices through the host network probe pods, and IP sets by exec in calico-node."""
-    kernels = observe_kernels(mesh, probe_set)
-    sets, gaps = _filter_sets(mesh)
+    kernels = observe_kernels(clusters, probe_set)
+    sets, gaps = _filter_sets(clusters)
     return replace(kernels, filter_sets=sets, gaps=(*kernels.gaps, *gaps))
 
 
-def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
+def _filter_sets(clusters: Clusters) -> tuple[Rows[FilterSet], list[Gap]]:
     gaps: list[Gap] = []
-    agents = [agent for found in mesh.observe_regions(calico_agents, gaps, "Felix IP sets").values() for agent in found]
-    shared = {region: SharedTable[FilterSet]() for region in mesh.regions}
+    agents = [
+        agent for found in clusters.observe_regions(calico_agents, gaps, "Felix IP sets").values() for agent in found
+    ]
+    shared = {region: SharedTable[FilterSet]() for region in clusters.regions}
     row = cache(FilterSet)  # nft prints all sets in one line, which no two nodes have in common
 
     def read_node(cluster: Cluster, agent: AgentPod) -> Buckets[FilterSet]:
@@ -54,7 +56,7 @@ def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
             raise ProbeError(f"no set named {SET_PREFIX}… in ipset or nftables, and no BPF route map")
         return buckets
 
-    tables = node_results(mesh.each(agents, lambda agent: agent.region, read_node), gaps, "Felix IP sets")
+    tables = node_results(clusters.each(agents, lambda agent: agent.region, read_node), gaps, "Felix IP sets")
     sets = [((agent.region, agent.node), table) for agent, table in tables]
     return collect_rows(sets, lambda each: (each.name, each.members)), gaps
 

@@ -10,8 +10,8 @@ from meshproof.model.facts import BgpSession, Gap, RibRoute, Routing
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import BgpTopology
 from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import CONTAINER, AgentPod, calico_agents, calico_node_pods
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.tables import LINE_BREAK, Buckets, SharedTable, collect_rows, reducing_command
 
@@ -30,20 +30,20 @@ After BIRD's banner, each row has all paths to one prefix, without the time at w
 """
 
 
-def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
+def observe_routing(clusters: Clusters, _probe_set: ProbeSet) -> Routing:
     """Run birdcl on every node. A failed exec or unparsable output becomes a gap for that node."""
-    if mesh.fleet.plan.bgp is BgpTopology.NONE:
+    if clusters.fleet.plan.bgp is BgpTopology.NONE:
         return Routing((), ())
     sessions: list[BgpSession] = []
     routes: list[tuple[NodeKey, Buckets[RibRoute]]] = []
     gaps: list[Gap] = []
     agents: list[AgentPod] = []
-    for region, result in mesh.observe_regions(calico_agents, gaps, "BGP sessions and routes").items():
+    for region, result in clusters.observe_regions(calico_agents, gaps, "BGP sessions and routes").items():
         if not result:
             gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
         agents += result
-    shared = {region: SharedTable[RibRoute]() for region in mesh.regions}
-    results = mesh.each(agents, lambda agent: agent.region, partial(_read_node, shared))
+    shared = {region: SharedTable[RibRoute]() for region in clusters.regions}
+    results = clusters.each(agents, lambda agent: agent.region, partial(_read_node, shared))
     for agent, (node_sessions, buckets) in node_results(results, gaps, "BGP sessions and routes"):
         sessions += node_sessions
         routes.append(((agent.region, agent.node), buckets))

@@ -13,8 +13,8 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, GlobalService
 from meshproof.model.plan import mesh_name
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import OWNED, ipv4_of
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 SELECTOR = "federation.tigera.io/serviceSelector"
@@ -29,17 +29,17 @@ Backends = dict[tuple[str, str], set[IPv4Address]]
 """Backend addresses by (namespace, Service name)."""
 
 
-def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
+def observe_services(clusters: Clusters) -> tuple[list[GlobalService], list[Gap]]:
     """List the federated Services, attributing each backend to the cluster that has a pod with its address."""
     gaps: list[Gap] = []
-    federated = mesh.observe_regions(_federated_backends, gaps, "federated services", (PART,))
+    federated = clusters.observe_regions(_federated_backends, gaps, "federated services", (PART,))
     if not any(federated.values()):
         return [], gaps
     owners: dict[IPv4Address, str] = {}
-    for region, pods in mesh.each_region(lambda cluster: cluster.items("/api/v1/pods")):
+    for region, pods in clusters.each_region(lambda cluster: cluster.items("/api/v1/pods")):
         if isinstance(pods, ProbeError):
             return [], [*gaps, Gap.of(region, "pods behind federated services", pods, (PART,))]
-        name = mesh_name(mesh.fleet.plan.region(region))
+        name = mesh_name(clusters.fleet.plan.region(region))
         owners |= {address: name for pod in pods if (address := ipv4_of(pod)) and not _has_ended(pod)}
     observed = [
         GlobalService(region, *key, tuple(sorted(Counter(owners.get(backend, "") for backend in addresses).items())))

@@ -10,7 +10,7 @@ from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
 from meshproof.probes.observers.observer import merge_regions
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -22,13 +22,13 @@ PER_ADDRESS_MODES = ("eni", "azure", "alibabacloud", "crd")
 """IPAM modes in which nodes get single addresses instead of CIDRs."""
 
 
-def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
+def observe_addressing(clusters: Clusters, _probe_set: ProbeSet) -> Addressing:
     """Read cilium-config, the CiliumNodes and the CiliumEndpoints of every region."""
 
     def read(cluster: Cluster) -> Addressing:
-        return _require_block_size(mesh.fleet.plan.region(cluster.region), read_addressing(cluster))
+        return _require_block_size(clusters.fleet.plan.region(cluster.region), read_addressing(cluster))
 
-    return merge_regions(mesh, Addressing, read, "pools and blocks")
+    return merge_regions(clusters, Addressing, read, "pools and blocks")
 
 
 def _require_block_size(region: RegionPlan, facts: Addressing) -> Addressing:

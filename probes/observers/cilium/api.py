@@ -15,8 +15,8 @@ from meshproof.analysis.parsers.cilium import CiliumParseError, without_logs
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
 from meshproof.model.facts import Gap
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AGENT_SELECTOR, AgentPod, cilium_namespace, namespace_of_agents
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_GROUP
 from meshproof.probes.runtime.tables import LINE_BREAK, SharedTable, reducing_command
 
@@ -148,11 +148,11 @@ def find_agent(cluster: Cluster, node: str) -> AgentPod:
     return agent
 
 
-def all_agents(mesh: Mesh, what: str) -> tuple[list[AgentPod], list[Gap]]:
+def all_agents(clusters: Clusters, what: str) -> tuple[list[AgentPod], list[Gap]]:
     """Return the agents of all regions, and a gap with the subject `what` for each region without any."""
     pods: list[AgentPod] = []
     gaps: list[Gap] = []
-    for region, agents in mesh.observe_regions(list_agents, gaps, what).items():
+    for region, agents in clusters.observe_regions(list_agents, gaps, what).items():
         if not agents:
             gaps.append(Gap(region, what, "no running cilium pod"))
         else:
@@ -227,14 +227,17 @@ def split_outputs(output: str) -> dict[str, CliOutput]:
 
 
 def query_agents(
-    mesh: Mesh, agents: list[AgentPod], commands: Mapping[str, str | Table], read: Callable[[dict[str, CliOutput]], T]
+    clusters: Clusters,
+    agents: list[AgentPod],
+    commands: Mapping[str, str | Table],
+    read: Callable[[dict[str, CliOutput]], T],
 ) -> list[tuple[AgentPod, T | ProbeError]]:
     """Run the same commands in all agents, with one exec each.
 
     The output can be large, so each agent's results are passed to `read` on arrival and then discarded.
     """
-    shared = {region: {name: SharedTable[str]() for name in commands} for region in mesh.regions}
-    return mesh.each(
+    shared = {region: {name: SharedTable[str]() for name in commands} for region in clusters.regions}
+    return clusters.each(
         agents,
         lambda agent: agent.region,
         lambda cluster, agent: read(query_agent(cluster, agent, commands, shared=shared[agent.region])),

@@ -13,8 +13,8 @@ from meshproof.probes.observers.cilium.api import STATUS, all_agents, config_map
 from meshproof.probes.observers.control_plane.workloads import observe_workload
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod, cilium_namespace
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -26,21 +26,21 @@ FOREIGN_DEVICE = re.compile(
 """Interfaces of other CNI plugins. `tunl0` counts only if it is up: the kernel creates one in every namespace."""
 
 
-def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
+def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
     """Read workloads and cilium-config, each agent's status, and interfaces from each node's probe pod."""
     components: list[Component] = []
     configs: dict[str, dict[str, str]] = {}
     gaps: list[Gap] = []
-    for region, result in mesh.observe_regions(_observe, gaps, "Cilium's components").items():
+    for region, result in clusters.observe_regions(_observe, gaps, "Cilium's components").items():
         workloads, configs[region] = result
         components += workloads
     links: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
-    kernels = observe_kernels(mesh, probe_set, table=NO_TABLE)
+    kernels = observe_kernels(clusters, probe_set, table=NO_TABLE)
     for link in kernels.links:
         links[link.region, link.node].append(link)
-    agents, agent_gaps = all_agents(mesh, "agent status")
+    agents, agent_gaps = all_agents(clusters, "agent status")
     datapaths: list[Datapath] = []
-    statuses = query_agents(mesh, agents, STATUS, lambda outputs: outputs["status"].read(parse_status))
+    statuses = query_agents(clusters, agents, STATUS, lambda outputs: outputs["status"].read(parse_status))
     for agent, status in node_results(statuses, gaps, "agent status"):
         components.append(read_agent(agent, status))
         devices = links.get((agent.region, agent.node))

@@ -9,17 +9,17 @@ from meshproof.model.facts import MeshConfiguration, MeshIdentity
 from meshproof.model.fleet import Capability
 from meshproof.probes.observers.cilium.api import STATUS, config_map, list_agents, query_agent
 from meshproof.probes.observers.observer import merge_regions
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 MAX_AGENTS_QUERIED = 3
 
 
-def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
+def observe_configuration(clusters: Clusters, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the configured cluster name and id, and those of a running agent if they differ."""
-    may_exec = Capability.CNI_AGENTS in mesh.fleet.effective_capabilities
-    return merge_regions(mesh, MeshConfiguration, partial(_observe, may_exec=may_exec), "cluster name and id")
+    may_exec = Capability.CNI_AGENTS in clusters.fleet.effective_capabilities
+    return merge_regions(clusters, MeshConfiguration, partial(_observe, may_exec=may_exec), "cluster name and id")
 
 
 def _observe(cluster: Cluster, *, may_exec: bool) -> MeshConfiguration:

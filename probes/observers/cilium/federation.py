@@ -68,8 +68,8 @@ from meshproof.probes.observers.control_plane.global_service import (
     probe_global_service,
 )
 from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 T = TypeVar("T")
@@ -123,21 +123,23 @@ class _AgentFacts:
             return ()
 
 
-def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
+def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
     """Query every agent, then test the kvstores and a global Service."""
-    test_service = create_global_service(mesh, probe_set, GLOBAL)
+    test_service = create_global_service(clusters, probe_set, GLOBAL)
     try:
-        return _observe(mesh, probe_set, test_service)
+        return _observe(clusters, probe_set, test_service)
     finally:
-        delete_global_service(mesh, test_service)
+        delete_global_service(clusters, test_service)
 
 
-def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:
-    plan, facts = mesh.fleet.plan, _AgentFacts()
-    agents, agent_gaps = all_agents(mesh, "Cluster Mesh state")
+def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:
+    plan, facts = clusters.fleet.plan, _AgentFacts()
+    agents, agent_gaps = all_agents(clusters, "Cluster Mesh state")
     facts.gaps += agent_gaps
     responsive: list[AgentPod] = []
-    for agent, outputs in node_results(query_agents(mesh, agents, COMMANDS, dict), facts.gaps, "Cluster Mesh state"):
+    for agent, outputs in node_results(
+        query_agents(clusters, agents, COMMANDS, dict), facts.gaps, "Cluster Mesh state"
+    ):
         responsive.append(agent)
         _add_agent_facts(facts, plan, agent, outputs)
 
@@ -147,15 +149,17 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
     queried = {(agent.region, agent.node) for agent in responsive}
     sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in queried]
     with ThreadPoolExecutor(max_workers=4) as executor:
-        health_future = executor.submit(await_current, mesh, facts.outdated_health)
-        reconnect_future = executor.submit(_reconnect, mesh, agent_by_region.values(), facts.remotes)
+        health_future = executor.submit(await_current, clusters, facts.outdated_health)
+        reconnect_future = executor.submit(_reconnect, clusters, agent_by_region.values(), facts.remotes)
         identity_future = executor.submit(
-            missing_identities, plan, facts.listings, lambda: _list_identities(mesh, responsive)
+            missing_identities, plan, facts.listings, lambda: _list_identities(clusters, responsive)
         )
-        balance_future = executor.submit(probe_global_service, mesh, probe_set, test_service, sources, facts.remotes)
-        clients = observe_kvstore_clients(mesh, tuple(facts.settings), facts.files, cached)
-        kvstores = observe_kvstores(mesh, probe_set, agent_by_region, clients.settings, facts.bits)
-        services, service_gaps = observe_services(mesh, agent_by_region, [row for row, _ in distinct_rows(nodes)])
+        balance_future = executor.submit(
+            probe_global_service, clusters, probe_set, test_service, sources, facts.remotes
+        )
+        clients = observe_kvstore_clients(clusters, tuple(facts.settings), facts.files, cached)
+        kvstores = observe_kvstores(clusters, probe_set, agent_by_region, clients.settings, facts.bits)
+        services, service_gaps = observe_services(clusters, agent_by_region, [row for row, _ in distinct_rows(nodes)])
         balance, balance_gaps = balance_future.result()
     missing = identity_future.result()
     for agent, sample in health_future.result():
@@ -181,7 +185,7 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
 
 
 def _reconnect(
-    mesh: Mesh, agents: Iterable[AgentPod], remotes: list[RemoteCluster]
+    clusters: Clusters, agents: Iterable[AgentPod], remotes: list[RemoteCluster]
 ) -> tuple[list[RemoteCluster], list[Gap]]:
     """Let these agents open new connections to their kvstores, and add the errors to `remotes`."""
 
@@ -199,7 +203,7 @@ def _reconnect(
 
     errors: dict[tuple[str, str | None, str], str] = {}
     gaps: list[Gap] = []
-    results = mesh.each(agents, lambda agent: agent.region, connect)
+    results = clusters.each(agents, lambda agent: agent.region, connect)
     for agent, result in node_results(results, gaps, "new connections", ("reconnects",)):
         errors |= {(agent.region, agent.node, name): error for name, error in result.items()}
     return [
@@ -207,9 +211,9 @@ def _reconnect(
     ], gaps
 
 
-def _list_identities(mesh: Mesh, agents: list[AgentPod]) -> Listings:
+def _list_identities(clusters: Clusters, agents: list[AgentPod]) -> Listings:
     commands = {"identities": COMMANDS["identities"]}
-    results = query_agents(mesh, agents, commands, lambda output: output["identities"].read(parse_identities))
+    results = query_agents(clusters, agents, commands, lambda output: output["identities"].read(parse_identities))
     return {(agent.region, agent.node): listed for agent, listed in results if not isinstance(listed, ProbeError)}
 
 

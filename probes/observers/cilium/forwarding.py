@@ -32,8 +32,8 @@ from meshproof.probes.observers.cilium.api import (
 )
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 HOST_DEVICE = "cilium_host"
@@ -54,16 +54,16 @@ _network = lru_cache(maxsize=1 << 16)(IPv4Network)
 """Agents have the same prefixes, which would otherwise be in memory once for each."""
 
 
-def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
+def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:
     """Read the main routing tables from the host-network probe pods and the BPF maps from the agents."""
-    kernels = observe_kernels(mesh, probe_set, table=MAIN_TABLE)
-    if mesh.fleet.plan.vpc_routes_pods:  # the maps play no part in native routing
+    kernels = observe_kernels(clusters, probe_set, table=MAIN_TABLE)
+    if clusters.fleet.plan.vpc_routes_pods:  # the maps play no part in native routing
         return kernels
-    agents, gaps = all_agents(mesh, "tunnel maps")
+    agents, gaps = all_agents(clusters, "tunnel maps")
     kernel_routes = node_tables(kernels.routes, list, lambda route: not is_routed_by_bpf(route))
     routes: RowCollector[FibRoute] = RowCollector(lambda route: route.prefix)
-    plan = mesh.fleet.plan
-    results = query_agents(mesh, agents, map_commands(plan), partial(read_tunnels, plan))
+    plan = clusters.fleet.plan
+    results = query_agents(clusters, agents, map_commands(plan), partial(read_tunnels, plan))
     for agent, tunnels in node_results(results, gaps, "tunnel map"):
         node = agent.region, agent.node
         routes.add(effective_routes(plan, agent, kernel_routes.get(node, ()), tunnels), [node])

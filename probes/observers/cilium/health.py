@@ -15,8 +15,8 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import NodeHealth
 from meshproof.polling import poll
 from meshproof.probes.observers.cilium.api import CliOutput, query_agents
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
-from meshproof.probes.runtime.mesh import Mesh
 
 HEALTH_COMMANDS = {"clock": "date +%s", "health": "cilium-health status -o json"}
 """Ages are computed with the node's clock, so that they do not depend on the local one."""
@@ -69,13 +69,15 @@ def _parse_clock(output: str) -> datetime:
     return datetime.fromtimestamp(int(output), UTC)
 
 
-def await_current(mesh: Mesh, waiting: list[tuple[AgentPod, HealthSample]]) -> list[tuple[AgentPod, HealthSample]]:
+def await_current(
+    clusters: Clusters, waiting: list[tuple[AgentPod, HealthSample]]
+) -> list[tuple[AgentPod, HealthSample]]:
     """Query agents until their results are current, for at most one probe interval; return the last samples."""
     samples = {(agent.region, agent.node): (agent, sample) for agent, sample in waiting}
 
     def refresh() -> bool:
         agents = [agent for agent, sample in samples.values() if not sample.current]
-        for agent, sample in query_agents(mesh, agents, HEALTH_COMMANDS, read_sample):
+        for agent, sample in query_agents(clusters, agents, HEALTH_COMMANDS, read_sample):
             if not isinstance(sample, ProbeError):
                 key = agent.region, agent.node
                 samples[key] = agent, replace(sample, since=samples[key][1].since)

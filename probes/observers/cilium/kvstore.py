@@ -45,8 +45,8 @@ from meshproof.probes.observers.tls.certificates import (
     verify_certificate,
 )
 from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 COMMAND_TIMEOUT_S = 8
@@ -82,16 +82,20 @@ class _Target:
 
 
 def observe_kvstores(
-    mesh: Mesh, probe_set: ProbeSet, agents: Mapping[str, AgentPod], settings: Sequence[KvstoreConfig], bits: int
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    agents: Mapping[str, AgentPod],
+    settings: Sequence[KvstoreConfig],
+    bits: int,
 ) -> KvstoreFacts:
     """Test every configured remote kvstore from one agent and the probe pods of each region.
 
     `bits` is the width of the cluster-local part of an identity.
     """
-    targets = _targets(mesh.fleet.plan, settings)
+    targets = _targets(clusters.fleet.plan, settings)
     with ThreadPoolExecutor(max_workers=1) as executor:  # overlaps the timeouts if a kvstore is unreachable
-        access_future = executor.submit(_test_access, mesh, agents, targets, bits)
-        return merge_facts(KvstoreFacts, (*_probe_endpoints(mesh, probe_set, targets), access_future.result()))
+        access_future = executor.submit(_test_access, clusters, agents, targets, bits)
+        return merge_facts(KvstoreFacts, (*_probe_endpoints(clusters, probe_set, targets), access_future.result()))
 
 
 def _targets(plan: Plan, settings: Sequence[KvstoreConfig]) -> dict[str, list[_Target]]:
@@ -120,7 +124,7 @@ def region_of(plan: Plan, setting: KvstoreConfig) -> str | None:
 
 
 def _test_access(
-    mesh: Mesh, agents: Mapping[str, AgentPod], targets: Mapping[str, list[_Target]], bits: int
+    clusters: Clusters, agents: Mapping[str, AgentPod], targets: Mapping[str, list[_Target]], bits: int
 ) -> KvstoreFacts:
     trials: list[AccessTrial] = []
     contents: list[DatastoreContent] = []
@@ -143,7 +147,7 @@ def _test_access(
             for read, rest in zip(outputs, query_kvstores(cluster, agent, settings, follow_ups), strict=True)
         ]
 
-    for region, results in mesh.each([region for region in targets if region in agents], str, query):
+    for region, results in clusters.each([region for region in targets if region in agents], str, query):
         for index, target in enumerate(targets[region]):
             outputs = results if isinstance(results, ProbeError) else results[index]
             if isinstance(outputs, ProbeError) or not outputs:
@@ -155,7 +159,7 @@ def _test_access(
                 trials.append(AccessTrial(target.region, region, CredentialKind.REMOTE, access, allowed, detail))
             if target.counted:
                 try:
-                    contents += count_contents(mesh.fleet.plan, target.region, outputs, bits)
+                    contents += count_contents(clusters.fleet.plan, target.region, outputs, bits)
                 except ProbeError as error:
                     subject = f"kvstore contents, read from {region}"
                     gaps.append(Gap.of(target.region, subject, error, ("contents",)))
@@ -247,11 +251,13 @@ def count_contents(plan: Plan, region: str, outputs: Mapping[str, CliOutput], bi
 # --- as an unauthorized client --------------------------------------------------------------------------------------
 
 
-def _probe_endpoints(mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]]) -> tuple[KvstoreFacts, ...]:
+def _probe_endpoints(
+    clusters: Clusters, probe_set: ProbeSet, targets: Mapping[str, list[_Target]]
+) -> tuple[KvstoreFacts, ...]:
     """Connect from every node to every kvstore address, then run the TLS probes from one pod per region."""
     endpoints = {region: _endpoints(kvstores) for region, kvstores in targets.items()}
-    connects, gaps = probe_datastores(mesh, probe_set, endpoints)
-    return KvstoreFacts(connects=connects, gaps=gaps), _probe_tls(mesh, probe_set, targets, connects)
+    connects, gaps = probe_datastores(clusters, probe_set, endpoints)
+    return KvstoreFacts(connects=connects, gaps=gaps), _probe_tls(clusters, probe_set, targets, connects)
 
 
 def _endpoints(targets: Iterable[_Target]) -> list[DatastoreEndpoint]:
@@ -264,7 +270,7 @@ def _endpoints(targets: Iterable[_Target]) -> list[DatastoreEndpoint]:
 
 
 def _probe_tls(
-    mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], connects: Iterable[DatastoreProbe]
+    clusters: Clusters, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], connects: Iterable[DatastoreProbe]
 ) -> KvstoreFacts:
     """Connect without a certificate, with an untrusted one and in plaintext, preferably from a node."""
     sources = first_pods(pod for pod in (*probe_set.on_hosts(), *probe_set.on_pods()) if pod.region in targets)
@@ -284,7 +290,7 @@ def _probe_tls(
         handshakes = run_operation(cluster, pod, operation)["targets"]
         return [(target, kind, handshake) for (target, kind, _), handshake in zip(attempts, handshakes, strict=True)]
 
-    for pod, result in mesh.each(sources, lambda pod: pod.region, attempt):
+    for pod, result in clusters.each(sources, lambda pod: pod.region, attempt):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, "TLS probes of remote kvstores", result, ("trials", "certificates")))
             continue

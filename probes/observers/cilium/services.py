@@ -15,9 +15,9 @@ from meshproof.model.plan import mesh_name
 from meshproof.probes.observers.cilium.addressing import POD_CIDR_MODES, ipam_mode
 from meshproof.probes.observers.cilium.api import config_map, find_agent, query_agent
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.deploy import OWNED
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbePod
 
@@ -31,7 +31,7 @@ CACHE_TTL = "clustermesh-cache-ttl"
 
 
 def observe_services(
-    mesh: Mesh, agents: Mapping[str, AgentPod], nodes: Iterable[KnownNode]
+    clusters: Clusters, agents: Mapping[str, AgentPod], nodes: Iterable[KnownNode]
 ) -> tuple[list[GlobalService], list[Gap]]:
     """List each region's global Services, except the test Service, with the backends that one agent reports.
 
@@ -40,7 +40,7 @@ def observe_services(
     known_nodes = list(nodes)
     services: list[GlobalService] = []
     gaps: list[Gap] = []
-    listed = dict(mesh.each_region(lambda cluster: cluster.items("/api/v1/services")))
+    listed = dict(clusters.each_region(lambda cluster: cluster.items("/api/v1/services")))
     names = {
         _key(item)
         for items in listed.values()
@@ -60,11 +60,13 @@ def observe_services(
         has_ttl = re.search("[1-9]", config.get(CACHE_TTL, "0s"))
         owners = [node for node in known_nodes if node.region == cluster.region]
         if ipam_mode(config) not in POD_CIDR_MODES:  # the node list does not show where pods get their addresses
-            owners = [KnownNode("", "", mesh_name(each), "", None, each.pod_cidrs) for each in mesh.fleet.plan.regions]
+            owners = [
+                KnownNode("", "", mesh_name(each), "", None, each.pod_cidrs) for each in clusters.fleet.plan.regions
+            ]
         result = global_services(cluster.region, declared, entries, owners)
         return [replace(service, keeps_stale_backends=not has_ttl) for service in result]
 
-    for result in mesh.observe_regions(observe, gaps, "global services", ("services",)).values():
+    for result in clusters.observe_regions(observe, gaps, "global services", ("services",)).values():
         services += result
     return services, gaps
 

@@ -30,8 +30,8 @@ from meshproof.model.facts import Gap, RemoteClusterConfig
 from meshproof.model.plan import mesh_name
 from meshproof.probes.observers.cilium.api import CliOutput, cilium_pods
 from meshproof.probes.observers.tls.certificates import load_certificates
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
-from meshproof.probes.runtime.mesh import Mesh
 
 CONFIG_DIR = "/var/lib/cilium/clustermesh"
 READ_SETTINGS = (
@@ -175,7 +175,7 @@ class KvstoreClients:
 
 
 def observe_kvstore_clients(
-    mesh: Mesh,
+    clusters: Clusters,
     settings: Sequence[KvstoreConfig],
     files: Mapping[str, Mapping[str, str]],
     cached_remotes: Collection[tuple[str, str]] = (),
@@ -183,13 +183,13 @@ def observe_kvstore_clients(
     """Replace agent configurations that point to a cache with those of the region's KVStoreMesh.
 
     Args:
-        mesh: the clusters.
+        clusters: the clusters.
         settings: the agents' remote cluster configurations.
         files: the contents of an agent's clustermesh directory, by region and file name.
         cached_remotes: (region, remote cluster) of connections that agents report as cached. These identify a cache in
             an external etcd.
     """
-    names = {region.name: mesh_name(region) for region in mesh.fleet.plan.regions}
+    names = {region.name: mesh_name(region) for region in clusters.fleet.plan.regions}
     cached = {
         config
         for config in settings
@@ -200,19 +200,21 @@ def observe_kvstore_clients(
     remotes: list[tuple[str, RemoteStatus, str]] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
-    for region, replicas in mesh.each(regions, str, lambda cluster, _: cilium_pods(cluster, SELECTOR)):
+    for region, replicas in clusters.each(regions, str, lambda cluster, _: cilium_pods(cluster, SELECTOR)):
         if isinstance(replicas, ProbeError) or not replicas:
             gaps.append(_kvstoremesh_gap(region, str(replicas or "no running clustermesh-apiserver pod")))
         else:
             pods += ((region, pod) for pod in replicas)
-    for (region, pod), result in mesh.each(pods, lambda item: item[0], lambda cluster, item: _query(cluster, item[1])):
+    for (region, pod), result in clusters.each(
+        pods, lambda item: item[0], lambda cluster, item: _query(cluster, item[1])
+    ):
         if isinstance(result, ProbeError):
             gaps.append(_kvstoremesh_gap(region, result))
             continue
         connections, reports = result
         remotes += ((region, connection, reports[connection.name].error) for connection in connections)
         for report in reports.values():
-            upstream = tuple(_agent_configs(region, report, pod, files.get(region, {}), mesh.run_id))
+            upstream = tuple(_agent_configs(region, report, pod, files.get(region, {}), clusters.run_id))
             if problem := report.problem or ("" if upstream else "no endpoint reported"):
                 gaps.append(Gap(region, f"KVStoreMesh configuration for {report.remote}", problem, _DEPENDENT_PARTS))
             else:

@@ -18,8 +18,8 @@ from meshproof.model.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteC
 from meshproof.model.plan import Cni, mesh_name
 from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import column, run_operation
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 PART = "balance"
@@ -78,12 +78,12 @@ class GlobalTestService:
 
 
 def create_global_service(
-    mesh: Mesh, probe_set: ProbeSet, kind: GlobalServiceKind, backend_runs: Mapping[str, str] | None = None
+    clusters: Clusters, probe_set: ProbeSet, kind: GlobalServiceKind, backend_runs: Mapping[str, str] | None = None
 ) -> GlobalTestService:
     """Create the test Service in every cluster, without waiting for backends to propagate.
 
     Args:
-        mesh: the clusters.
+        clusters: the clusters.
         probe_set: the backends. The first pod of each region owns the Service, for garbage collection.
         kind: the CNI-specific implementation.
         backend_runs: by region, the run label of pods to select instead of the probe set.
@@ -98,7 +98,7 @@ def create_global_service(
         return [cluster.create(_services(pod.namespace), manifest) for manifest in kind.objects(plain)]
 
     objects, gaps = {}, []
-    for pod, result in mesh.each(first_pods(probe_set.on_pods()), lambda pod: pod.region, create):
+    for pod, result in clusters.each(first_pods(probe_set.on_pods()), lambda pod: pod.region, create):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, "the global test Service", result, (PART,)))
         else:
@@ -106,14 +106,14 @@ def create_global_service(
     return GlobalTestService(kind, objects, tuple(gaps))
 
 
-def delete_global_service(mesh: Mesh, service: GlobalTestService) -> None:
+def delete_global_service(clusters: Clusters, service: GlobalTestService) -> None:
     """Delete the test Service. If that fails, it is garbage-collected with the probe pods."""
 
     def delete(cluster: Cluster) -> None:
         for item in service.objects.get(cluster.region, ()):
             cluster.delete(f"{_services(item['metadata']['namespace'])}/{item['metadata']['name']}")
 
-    mesh.each_region(delete)
+    clusters.each_region(delete)
 
 
 def _services(namespace: str) -> str:
@@ -129,7 +129,7 @@ def first_pods(pods: Iterable[ProbePod]) -> list[ProbePod]:
 
 
 def probe_global_service(
-    mesh: Mesh,
+    clusters: Clusters,
     probe_set: ProbeSet,
     service: GlobalTestService,
     sources: Iterable[ProbePod],
@@ -139,17 +139,17 @@ def probe_global_service(
 
     Each source first waits for the backends of those `remotes` that are ready on its node.
     """
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     names = {region: mesh_name(plan.region(region)) for region in service.objects}
     # A region in which the Service could not be created has a gap, and no connection is expected to reach it.
     backends = [pod for pod in probe_set.on_pods() if pod.region in names]
-    clusters = {pod.address: names[pod.region] for pod in backends}
+    cluster_of = {pod.address: names[pod.region] for pod in backends}
 
     def connect(cluster: Cluster, pod: ProbePod) -> LoadBalancingTrial:
         expected = set(names.values()) & {names[pod.region], *ready_remotes(remotes, pod.region, pod.node)}
 
         def backend_clusters() -> tuple[str, ...]:
-            return tuple(sorted({clusters[ip] for ip in service.backends(cluster, pod) if ip in clusters}))
+            return tuple(sorted({cluster_of[ip] for ip in service.backends(cluster, pod) if ip in cluster_of}))
 
         def reaches_all(trial: LoadBalancingTrial) -> bool:
             reached = {region for region, _ in trial.served_by}
@@ -176,7 +176,7 @@ def probe_global_service(
     trials: list[LoadBalancingTrial] = []
     gaps = list(service.gaps)
     clients = first_pods(pod for pod in sources if pod.region in service.objects)
-    for pod, result in mesh.each(clients, lambda pod: pod.region, connect):
+    for pod, result in clusters.each(clients, lambda pod: pod.region, connect):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, "connections to the global test Service", result, (PART,)))
         else:

@@ -16,7 +16,7 @@ from meshproof.model.sampling import (
 )
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.runtime.agent_client import column, run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CONNECT_TIMEOUT_S = 3.0
@@ -46,15 +46,15 @@ def select_endpoints(
 
 
 def probe_datastores(
-    mesh: Mesh, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[DatastoreEndpoint]]
+    clusters: Clusters, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[DatastoreEndpoint]]
 ) -> tuple[tuple[DatastoreProbe, ...], tuple[Gap, ...]]:
     """Connect from every node to the endpoints of its region, or a sample of them, with one exec per node."""
     hosts = [pod for pod in probe_set.on_hosts() if endpoints.get(pod.region)]
     nodes = [(pod.region, pod.node) for pod in hosts]
-    chosen = select_endpoints(nodes, endpoints, choose_sample(nodes, mesh.fleet.full_mesh_limit, mesh.run_id))
+    chosen = select_endpoints(nodes, endpoints, choose_sample(nodes, clusters.fleet.full_mesh_limit, clusters.run_id))
     probes: list[DatastoreProbe] = []
     gaps: list[Gap] = []
-    if Capability.NODE_PROBES in mesh.fleet.effective_capabilities:
+    if Capability.NODE_PROBES in clusters.fleet.effective_capabilities:
         covered = {pod.region for pod in hosts}
         uncovered = [region for region in endpoints if endpoints[region] and region not in covered]
         gaps += (Gap(region, "connections from its nodes", "no host-network probe pod", PARTS) for region in uncovered)
@@ -64,7 +64,7 @@ def probe_datastores(
         batch = {"kind": "connect", "targets": targets, "timeout": CONNECT_TIMEOUT_S}
         return run_operation(cluster, pod, {"op": "probe", "batches": [batch]})
 
-    results = mesh.each(hosts, lambda pod: pod.region, connect)
+    results = clusters.each(hosts, lambda pod: pod.region, connect)
     for pod, run in node_results(results, gaps, "connections to other clusters", PARTS):
         batch = run["batches"][0]
         rows = zip(chosen[pod.region, pod.node], column(batch, "outcome"), column(batch, "detail"), strict=True)

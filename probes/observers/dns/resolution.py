@@ -57,8 +57,8 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, database_exec_rules
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at
@@ -144,21 +144,23 @@ def _rules(scope: RbacScope) -> list[RbacRule]:
 
 
 @observer("dns", rbac=_rules)
-def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
+def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     gaps: list[Gap] = []
-    by_region = mesh.observe_regions(partial(list_dns, plan=plan), gaps, "DNS configuration, servers and database pods")
+    by_region = clusters.observe_regions(
+        partial(list_dns, plan=plan), gaps, "DNS configuration, servers and database pods"
+    )
     gaps += (gap for objects in by_region.values() for gap in objects.gaps)
     members = [member for objects in by_region.values() for member in objects.members]
     pods = first_on_each_node(probe_set)
     paths = service_paths(plan, by_region, [(pod.region, pod.node) for pod in pods])
     with ThreadPoolExecutor(max_workers=4, thread_name_prefix="dns") as pool:
-        namespace_task = pool.submit(_find_namespaces, mesh, by_region)
-        outside_task = pool.submit(_query_from_internet, mesh, by_region)
-        member_task = pool.submit(_resolve_in_database_pods, mesh, members)
-        sample_task = pool.submit(sample_services, mesh, pods, paths)
-        responses, query_gaps = _query_from_pods(mesh, probe_set, by_region)
+        namespace_task = pool.submit(_find_namespaces, clusters, by_region)
+        outside_task = pool.submit(_query_from_internet, clusters, by_region)
+        member_task = pool.submit(_resolve_in_database_pods, clusters, members)
+        sample_task = pool.submit(sample_services, clusters, pods, paths)
+        responses, query_gaps = _query_from_pods(clusters, probe_set, by_region)
         namespaces, namespace_gaps = namespace_task.result()
         outside, outside_gaps = outside_task.result()
         resolved, member_gaps = member_task.result()
@@ -360,17 +362,17 @@ def read_service(region: str, service: KubeObject) -> DatabaseService:
 
 
 def _query_from_pods(
-    mesh: Mesh, probe_set: ProbeSet, by_region: Mapping[str, DnsObjects]
+    clusters: Clusters, probe_set: ProbeSet, by_region: Mapping[str, DnsObjects]
 ) -> tuple[tuple[DnsResponse, ...], tuple[Gap, ...]]:
     """Run each region's queries from one of its probe pods."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     clients = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
     gaps = [
         Gap.of(region, "DNS", probe_set.absence(region), ("responses",))
-        for region in mesh.regions
+        for region in clusters.regions
         if region not in clients
     ]
-    databases = Capability.DATABASE_PODS in mesh.fleet.capabilities
+    databases = Capability.DATABASE_PODS in clusters.fleet.capabilities
     limit = plan.budgets.dns_answer.total_seconds()
 
     def run(cluster: Cluster, pod: ProbePod) -> list[DnsResponse]:
@@ -381,7 +383,7 @@ def _query_from_pods(
         )
 
     responses: list[DnsResponse] = []
-    for pod, result in mesh.each(clients.values(), lambda pod: pod.region, run):
+    for pod, result in clusters.each(clients.values(), lambda pod: pod.region, run):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, f"DNS queries from {pod.name}", result, ("responses",)))
         else:
@@ -575,14 +577,14 @@ def read_dns_response(pod: ProbePod, query: DnsQuery, result: Mapping[str, Any])
 
 
 def _resolve_in_database_pods(
-    mesh: Mesh, members: Sequence[DatabasePodDns]
+    clusters: Clusters, members: Sequence[DatabasePodDns]
 ) -> tuple[tuple[DatabasePodDns, ...], tuple[Gap, ...]]:
     """Look up the pod's FQDN and the join list inside each database pod."""
-    if Capability.DATABASE_PODS not in mesh.fleet.capabilities:
+    if Capability.DATABASE_PODS not in clusters.fleet.capabilities:
         return (), ()
-    if Capability.SECRETS not in mesh.fleet.effective_capabilities:
+    if Capability.SECRETS not in clusters.fleet.effective_capabilities:
         return tuple(members), ()
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     names = join_list(plan, members)
 
     def run(cluster: Cluster, member: DatabasePodDns) -> str:
@@ -595,7 +597,7 @@ def _resolve_in_database_pods(
 
     resolved: list[DatabasePodDns] = []
     gaps: list[Gap] = []
-    for member, result in mesh.each(members, lambda member: member.region, run):
+    for member, result in clusters.each(members, lambda member: member.region, run):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(member.region, f"DNS lookups in {member.namespace}/{member.pod}", result, ("members",)))
             resolved.append(member)
@@ -629,10 +631,10 @@ def read_member(member: DatabasePodDns, lines: Sequence[str]) -> DatabasePodDns:
 
 
 def _find_namespaces(
-    mesh: Mesh, by_region: Mapping[str, DnsObjects]
+    clusters: Clusters, by_region: Mapping[str, DnsObjects]
 ) -> tuple[tuple[tuple[str, tuple[str, ...]], ...], tuple[Gap, ...]]:
     """Return the planned or forwarded namespaces that exist in each cluster."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     names = {namespace_of(plan, region.name) for region in plan.regions}
     for _, corefile in all_corefiles(merge_objects(by_region)):
         names |= {zone_namespace(plan, rule.zone) for rule in zone_forwards(corefile)} - {""}
@@ -641,20 +643,22 @@ def _find_namespaces(
         return tuple(name for name in sorted(names) if cluster.has_namespace(name))
 
     gaps: list[Gap] = []
-    return tuple(mesh.observe_regions(find_existing, gaps, "namespaces", ("namespaces",)).items()), tuple(gaps)
+    return tuple(clusters.observe_regions(find_existing, gaps, "namespaces", ("namespaces",)).items()), tuple(gaps)
 
 
 InternetResults = tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...]
 
 
-def _query_from_internet(mesh: Mesh, by_region: Mapping[str, DnsObjects]) -> tuple[InternetResults, tuple[Gap, ...]]:
+def _query_from_internet(
+    clusters: Clusters, by_region: Mapping[str, DnsObjects]
+) -> tuple[InternetResults, tuple[Gap, ...]]:
     """Query the public addresses of nodes and load balancers from the first internet vantage point."""
-    vantages = list_vantage_points(mesh.fleet, VantageKind.INTERNET)[:1]
+    vantages = list_vantage_points(clusters.fleet, VantageKind.INTERNET)[:1]
     if not vantages:
         return (), ()
-    targets, gaps = outside_targets(mesh.networks(), by_region)
+    targets, gaps = outside_targets(clusters.networks(), by_region)
     queries = [
-        [str(address), port, mesh.fleet.plan.region(region).api_service_name, "A", protocol.value]
+        [str(address), port, clusters.fleet.plan.region(region).api_service_name, "A", protocol.value]
         for region, address, port in targets
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP)
     ]

@@ -13,12 +13,12 @@ from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.tls.secrets import read_ca_bundle
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
 @observer("database", phase=Phase.IMMEDIATE, needs_database=True, needs=["probe-pods", "database-ca"])
-def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
+def observe_database(clusters: Clusters, probe_set: ProbeSet) -> Database:
     """Collect the database's status.
 
     Results from a failing tunnel are discarded, because its errors would be attributed to the database.
@@ -28,21 +28,23 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
     """
 
     def attempt() -> Database:
-        with closing(Tunnels(mesh, probe_set)) as tunnels:
+        with closing(Tunnels(clusters, probe_set)) as tunnels:
             tunnels.start()
             facts = (
-                open_database(mesh, probe_set, tunnels).observe()
-                if mesh.fleet.database
-                else observe_without_login(mesh, tunnels)
+                open_database(clusters, probe_set, tunnels).observe()
+                if clusters.fleet.database
+                else observe_without_login(clusters, tunnels)
             )
             if failure := tunnels.failure():
                 raise ExecFailed(failure)
-        return replace(facts, large_rows=tuple(check_own_throughput(mesh, probe_set, row) for row in facts.large_rows))
+        return replace(
+            facts, large_rows=tuple(check_own_throughput(clusters, probe_set, row) for row in facts.large_rows)
+        )
 
-    return mesh.cluster(mesh.regions[0]).policy.call(attempt)
+    return clusters.cluster(clusters.regions[0]).policy.call(attempt)
 
 
-def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
+def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
     """Add a second control to a large row that failed twice: as many bytes must reach the clients' pods, and return.
 
     The row also travels between the runner and those pods, which is not the network under test.
@@ -56,7 +58,7 @@ def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) 
     for region, pod in pods.items():
         started = time.monotonic()
         try:
-            mesh.cluster(region).exec(pod.namespace, pod.name, echo, stdin=bytes(row.size))
+            clusters.cluster(region).exec(pod.namespace, pod.name, echo, stdin=bytes(row.size))
         except ProbeError as error:
             return replace(row, repetition=replace(row.repetition, control_failure=str(error)))
         if (seconds := time.monotonic() - started) > rows.TIMEOUT.total_seconds() / 2:
@@ -65,18 +67,18 @@ def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) 
     return row
 
 
-def observe_without_login(mesh: Mesh, tunnels: Tunnels) -> Database:
+def observe_without_login(clusters: Clusters, tunnels: Tunnels) -> Database:
     """Collect health and range counts from the HTTP port, trusting the cluster's own CA. Raises ProbeError."""
     from meshproof.probes.database.cockroachdb import adapter, console
     from meshproof.probes.database.postgresql import patroni
 
-    plan, members = database_of(mesh.fleet.plan), member_cache(mesh)
+    plan, members = database_of(clusters.fleet.plan), member_cache(clusters)
     members.refresh()
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")
     facts = Database(plan.engine, pods=members.pods, gaps=(Gap("", "SQL queries", "needs database.access", parts),))
     with TemporaryDirectory() as folder:
         ca_file = Path(folder, "ca.crt")
-        ca_file.write_text(read_ca_bundle(mesh), encoding="ascii")
+        ca_file.write_text(read_ca_bundle(clusters), encoding="ascii")
         client = console.ConsoleClient(str(ca_file), tunnels, plan)
         if plan.engine != COCKROACHDB:
             return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))

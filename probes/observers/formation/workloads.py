@@ -30,8 +30,8 @@ from meshproof.model.plan import DatabasePlan
 from meshproof.model.quantity import parse_bytes, parse_millicores, pod_requests
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import merge_parts, observer
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import is_ready
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -50,9 +50,9 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("workloads", needs_database=True, needs=(), rbac=_rules)
-def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
+def observe_database_workloads(clusters: Clusters, probe_set: ProbeSet) -> Workloads:
     """List all kinds in all clusters concurrently. API errors become gaps."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     database = database_of(plan)
     readers: dict[str, Callable[[Cluster], Workloads]] = {
         "stateful_sets": lambda cluster: read_stateful_sets(cluster, database),
@@ -61,7 +61,7 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
         "capacities": lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
         "budgets": lambda cluster: read_budgets(cluster, database),
     }
-    return merge_parts(mesh, Workloads, readers, "the database")
+    return merge_parts(clusters, Workloads, readers, "the database")
 
 
 def read_stateful_sets(cluster: Cluster, database: DatabasePlan) -> Workloads:

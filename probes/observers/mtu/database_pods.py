@@ -12,18 +12,18 @@ from meshproof.model.fleet import Capability
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.reachability.database import AGENT_TIMEOUT, exchange_payloads
 from meshproof.probes.runtime.agent_client import run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 PARTS = ("database_pods",)
 
 
-def observe_database_pods(mesh: Mesh, probe_set: ProbeSet) -> tuple[tuple[DatabasePodMtu, ...], list[Gap]]:
+def observe_database_pods(clusters: Clusters, probe_set: ProbeSet) -> tuple[tuple[DatabasePodMtu, ...], list[Gap]]:
     """Measure from the network namespace of every database pod, if the file allows that. Failures become gaps."""
-    database = mesh.fleet.plan.database
-    if database is None or Capability.WORKLOAD_PROBES not in mesh.fleet.capabilities:
+    database = clusters.fleet.plan.database
+    if database is None or Capability.WORKLOAD_PROBES not in clusters.fleet.capabilities:
         return (), []
-    listed = mesh.each_region(lambda cluster: list_members(cluster, database))
+    listed = clusters.each_region(lambda cluster: list_members(cluster, database))
     gaps = [Gap.of(region, "database pods", pods, PARTS) for region, pods in listed if isinstance(pods, ProbeError)]
     regions = [[pod for pod in pods if pod.address] for _, pods in listed if not isinstance(pods, ProbeError)]
     peers = {
@@ -32,8 +32,8 @@ def observe_database_pods(mesh: Mesh, probe_set: ProbeSet) -> tuple[tuple[Databa
         for index, pod in enumerate(pods)
         if not pod.host_network
     }
-    results = mesh.each(
-        [item for item in peers.items() if item[1]], lambda item: item[0].region, partial(_measure, mesh, probe_set)
+    results = clusters.each(
+        [item for item in peers.items() if item[1]], lambda item: item[0].region, partial(_measure, clusters, probe_set)
     )
     gaps += (
         Gap.of(pod.region, f"MTU of {pod.name}", result, PARTS)
@@ -44,13 +44,13 @@ def observe_database_pods(mesh: Mesh, probe_set: ProbeSet) -> tuple[tuple[Databa
 
 
 def _measure(
-    mesh: Mesh, probe_set: ProbeSet, cluster: Cluster, item: tuple[MemberPod, Sequence[MemberPod]]
+    clusters: Clusters, probe_set: ProbeSet, cluster: Cluster, item: tuple[MemberPod, Sequence[MemberPod]]
 ) -> DatabasePodMtu:
     pod, peers = item
     host = probe_set.entering(pod.region, pod.node)
     if host is None or pod.address is None:
         raise ProbeError(f"no probe pod on node {pod.node} may enter it")
-    inside, database = host.inside(pod.name, pod.address), database_of(mesh.fleet.plan)
+    inside, database = host.inside(pod.name, pod.address), database_of(clusters.fleet.plan)
     read = {"op": "link_mtus", "address": str(peers[0].address)}
     in_pod, on_node = (run_operation(cluster, each, read, within=AGENT_TIMEOUT) for each in (inside, host))
     if in_pod["interface_mtu"] is None:

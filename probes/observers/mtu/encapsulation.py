@@ -50,7 +50,7 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.routing.kernel import READ_DEVICES
 from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime.agent_client import Operation, column, run_probe
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbePod, ProbeSet, first_on_each_node
 from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
@@ -117,33 +117,33 @@ class Injection:
 
 
 @observer("encapsulation", after=["loss"], cross_region=True)  # its UDP echoes would fill the capture buffers
-def observe_encapsulation(mesh: Mesh, probe_set: ProbeSet) -> EncapsulationFacts:
+def observe_encapsulation(clusters: Clusters, probe_set: ProbeSet) -> EncapsulationFacts:
     """Capture marked probes and send crafted packets, as far as capabilities allow. Probe errors become gaps."""
-    if mesh.fleet.plan.encrypted:
-        return _EncryptionObserver(mesh, probe_set).observe()
-    if mesh.fleet.plan.encapsulation is Encapsulation.NONE:
+    if clusters.fleet.plan.encrypted:
+        return _EncryptionObserver(clusters, probe_set).observe()
+    if clusters.fleet.plan.encapsulation is Encapsulation.NONE:
         return EncapsulationFacts()
-    return _EncapsulationObserver(mesh, probe_set).observe()
+    return _EncapsulationObserver(clusters, probe_set).observe()
 
 
 @dataclass
 class _EncapsulationObserver:
     """The state of one observation."""
 
-    mesh: Mesh
+    clusters: Clusters
     probe_set: ProbeSet
     token: str = field(default_factory=lambda: secrets.token_hex(4))
     gaps: list[Gap] = field(default_factory=list)
     failed_senders: set[AgentHost] = field(default_factory=set)
 
     def __post_init__(self) -> None:
-        fleet = self.mesh.fleet
+        fleet = self.clusters.fleet
         self.encapsulation = fleet.plan.encapsulation
         self.may_capture = Capability.PACKET_CAPTURE in fleet.capabilities
         self.may_craft = not crafting_skip_reason(fleet)
         self.pods = {(pod.region, pod.node): pod for pod in first_on_each_node(self.probe_set)}
         self.hosts = [pod for pod in self.probe_set.on_hosts() if (pod.region, pod.node) in self.pods]
-        self.sample = choose_sample(self.pods, fleet.full_mesh_limit, self.mesh.run_id)
+        self.sample = choose_sample(self.pods, fleet.full_mesh_limit, self.clusters.run_id)
         self.routers = list(list_vantage_points(fleet, VantageKind.ROUTER)) if self.may_capture else []
         self.external_hosts = list(list_vantage_points(fleet, VantageKind.INTERNET))[:1] if self.may_craft else []
 
@@ -183,7 +183,7 @@ class _EncapsulationObserver:
                 ),
             ),
             external_hosts=tuple(vantage.name for vantage in self.external_hosts),
-            skip_reason=crafting_skip_reason(self.mesh.fleet),
+            skip_reason=crafting_skip_reason(self.clusters.fleet),
             gaps=tuple(self.gaps),
             node_sample=self.sample,
         )
@@ -205,7 +205,7 @@ class _EncapsulationObserver:
         with ThreadPoolExecutor(max_workers=max(1, len(vantages)), thread_name_prefix="encapsulation") as pool:
             at_vantages = pool.map(at_vantage, vantages)
             responses: AgentResponses = {}
-            in_pods = self.mesh.each(pods, lambda pod: pod.region, in_pod)
+            in_pods = self.clusters.each(pods, lambda pod: pod.region, in_pod)
             responses.update(in_pods)
             responses.update(zip(vantages, at_vantages, strict=True))
         return responses
@@ -225,7 +225,7 @@ class _EncapsulationObserver:
         toward = {host.region: str(host.address) for host in reversed(self.hosts) if host.region != location.region}
         at_router = isinstance(location, VantagePoint)
         program = capture_filter(
-            self.mesh.fleet.plan.pod_cidrs,
+            self.clusters.fleet.plan.pod_cidrs,
             (pod.udp_port for pod in self.pods.values()),
             crafted=not at_router,  # a router would capture those of all nodes, and none is needed there
         )
@@ -328,7 +328,7 @@ class _EncapsulationObserver:
 
     def _leaked_packets(self, raw: _RawCapture, marks: set[bytes]) -> list[tuple[float, bytes]]:
         """Return one unmarked packet with an outer pod address per (protocol, source, destination)."""
-        pod_cidrs = self.mesh.fleet.plan.pod_cidrs
+        pod_cidrs = self.clusters.fleet.plan.pod_cidrs
         by_flow: dict[bytes, tuple[float, bytes]] = {}
         for seconds, data in raw.packets:
             outer = IPv4Address(data[12:16]), IPv4Address(data[16:20])
@@ -351,7 +351,7 @@ class _EncapsulationObserver:
                 host.node,
                 response[0]["links"],
                 self.encapsulation,
-                self.mesh.fleet.plan.cni_settings.tunnel_port,
+                self.clusters.fleet.plan.cni_settings.tunnel_port,
             )
             if not devices[host]:
                 kind = TUNNEL_KINDS[self.encapsulation]
@@ -388,11 +388,11 @@ class _EncapsulationObserver:
         ]
 
     def _public_nodes(self) -> list[Instance]:
-        found = self.mesh.observe_regions(
+        found = self.clusters.observe_regions(
             lambda cluster: cluster.items("/api/v1/nodes"), self.gaps, "public addresses of nodes", ("external_hosts",)
         )
         nodes = [read_node(region, node) for region, items in found.items() for node in items]
-        return public_nodes(self.mesh.networks(), nodes)
+        return public_nodes(self.clusters.networks(), nodes)
 
     def _send_operations(self, injections: Iterable[Injection], phase: str) -> dict[AgentHost, list[Operation]]:
         """Return the send operation of each sender."""
@@ -542,7 +542,7 @@ class _EncryptionObserver(_EncapsulationObserver):
         return EncapsulationFacts(encryption=tuple(captures), skip_reason=NEEDS_CLEARTEXT, gaps=tuple(self.gaps))
 
     def _capture_operations(self, location: AgentHost) -> list[Operation]:
-        plan = self.mesh.fleet.plan
+        plan = self.clusters.fleet.plan
         filters = {
             "filter": capture_filter((), (pod.udp_port for pod in self.pods.values()), plain=True),
             "sample_filter": ciphertext_filter(plan.cni_settings.encryption, plan.wireguard_port),
@@ -565,7 +565,7 @@ class _EncryptionObserver(_EncapsulationObserver):
 
     def _sent_to(self, host: ProbePod, destinations: Iterable[str]) -> bool:
         """Return whether a destination is this node. With native routing, Cilium sends ESP to the node's router IP."""
-        plan = self.mesh.fleet.plan
+        plan = self.clusters.fleet.plan
         by_router_ip = plan.vpc_routes_pods and plan.cni_settings.encryption is Encryption.IPSEC
         return any(
             address == host.address or (by_router_ip and covers(plan.region(host.region).pod_cidrs, address))

@@ -17,7 +17,7 @@ from meshproof.model.sampling import (
 from meshproof.probes.observers.mtu.database_pods import observe_database_pods
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.runtime.agent_client import run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 MIN_PACKET_BYTES = 512
@@ -43,19 +43,21 @@ class TransferSpec:
 
 
 @observer("mtu", after=["loss"], cross_region=True)  # bulk transfers cause loss of their own
-def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
+def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     """Run all PMTU searches concurrently, then one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))
-    sample = choose_sample(((pod.region, pod.node) for pod in groups[0]), mesh.fleet.full_mesh_limit, mesh.run_id)
+    sample = choose_sample(
+        ((pod.region, pod.node) for pod in groups[0]), clusters.fleet.full_mesh_limit, clusters.run_id
+    )
     searches: list[tuple[ProbePod, list[ProbePod]]] = []
     for group in groups:
-        peers = remote_targets(group, sample or NodeSample(mesh.run_id, MAX_TARGETS))
+        peers = remote_targets(group, sample or NodeSample(clusters.run_id, MAX_TARGETS))
         searches += ((pod, peers[pod.region, pod.node]) for pod in group if (pod.region, pod.node) in peers)
     paths: list[PathMtu] = []
     probed = {source.region for source in groups[0]}
-    gaps = [Gap(region, "path MTU", "no running probe pod") for region in mesh.regions if region not in probed]
+    gaps = [Gap(region, "path MTU", "no running probe pod") for region in clusters.regions if region not in probed]
     gaps += (replace(gap, parts=("paths",)) for gap in probe_set.gaps)
-    for (source, targets), results in mesh.each(
+    for (source, targets), results in clusters.each(
         searches, lambda search: search[0].region, lambda cluster, search: _search_pmtu(cluster, *search)
     ):
         if isinstance(results, ProbeError):
@@ -68,12 +70,12 @@ def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
     pods = {pod.region: pod for pod in first_on_each_node(probe_set)}.values()
     specs = [TransferSpec(a, b) for a in pods for b in pods if a.region != b.region]
     transfers = [
-        read_transfer(mesh, spec, response)
-        for spec, response in mesh.each(
-            specs, lambda spec: spec.source.region, lambda cluster, spec: _transfer(mesh, cluster, spec)
+        read_transfer(clusters, spec, response)
+        for spec, response in clusters.each(
+            specs, lambda spec: spec.source.region, lambda cluster, spec: _transfer(clusters, cluster, spec)
         )
     ]
-    database_pods, unmeasured = observe_database_pods(mesh, probe_set)
+    database_pods, unmeasured = observe_database_pods(clusters, probe_set)
     return Mtu(tuple(paths), tuple(transfers), (*gaps, *unmeasured), database_pods)
 
 
@@ -89,9 +91,9 @@ def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]
     return results
 
 
-def _transfer(mesh: Mesh, cluster: Cluster, spec: TransferSpec) -> dict[str, Any]:
+def _transfer(clusters: Clusters, cluster: Cluster, spec: TransferSpec) -> dict[str, Any]:
     """Send no faster than the path must be. Saturating it would delay the database's heartbeats."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     seconds = max(MIN_TRANSFER_TIMEOUT.total_seconds(), 2 * plan.bulk_bytes / plan.budgets.throughput)
     operation = {
         "op": "transfer",
@@ -125,9 +127,9 @@ def read_path(source: ProbePod, target: ProbePod, result: dict[str, Any]) -> Pat
     )
 
 
-def read_transfer(mesh: Mesh, spec: TransferSpec, response: dict[str, Any] | ProbeError) -> BulkTransfer:
+def read_transfer(clusters: Clusters, spec: TransferSpec, response: dict[str, Any] | ProbeError) -> BulkTransfer:
     """Parse the result of a `transfer` operation. An error becomes a transfer of zero duration."""
-    requested = mesh.fleet.plan.bulk_bytes
+    requested = clusters.fleet.plan.bulk_bytes
     if isinstance(response, ProbeError):
         return BulkTransfer(spec.source.endpoint, spec.target.endpoint, requested, 0, 0.0, 0.0, detail=str(response))
     return BulkTransfer(

@@ -21,7 +21,7 @@ from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowSpec, TrialBa
 from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
 from meshproof.probes.observers.policy.pods import may_spoof
 from meshproof.probes.runtime.agent_client import Operation, run_without_control
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 
 CLOSED_NODE_PORTS = "closed-node-ports"
 """The gap part for unreachable NodePorts."""
@@ -55,14 +55,14 @@ class _Bypass:
     node: tuple[str, str]
 
 
-def probe_node_ports(mesh: Mesh, matrix: FlowMatrix) -> TrialBatch:
+def probe_node_ports(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
     """Probe through each reachable NodePort, and record a gap for the others."""
     bypasses = list(_bypasses(matrix))
     controls = list(dict.fromkeys(bypass.control for bypass in bypasses))
-    precheck = quick_probe(mesh, matrix.endpoints, controls, timeout=TIMEOUT_S)
+    precheck = quick_probe(clusters, matrix.endpoints, controls, timeout=TIMEOUT_S)
     results = dict(zip(controls, precheck.trials, strict=True))
     reachable = {control for control, trial in results.items() if trial.outcome is ProbeOutcome.OPEN}
-    batch = probe_flows(mesh, matrix.endpoints, [bypass.flow for bypass in bypasses if bypass.control in reachable])
+    batch = probe_flows(clusters, matrix.endpoints, [bypass.flow for bypass in bypasses if bypass.control in reachable])
     gaps = dict.fromkeys(
         _skipped_gap(bypass, results[bypass.control], precheck.unhealthy)
         for bypass in bypasses
@@ -146,13 +146,13 @@ class _SpoofCase:
     victim: int
 
 
-def probe_spoofing(mesh: Mesh, matrix: FlowMatrix) -> TrialBatch:
+def probe_spoofing(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
     """Send spoofed datagrams from one pod without a role in each region. A failed test becomes a gap."""
-    if not may_spoof(mesh.fleet):
+    if not may_spoof(clusters.fleet):
         reason = "needs probes.capture, and test pods in the probe namespace"
         return TrialBatch((), gaps=(Gap("", "packets with a database pod's address", reason, (SPOOFING_DISABLED,)),))
     trials, gaps = [], []
-    for attempt, result in mesh.each(
+    for attempt, result in clusters.each(
         _spoof_cases(matrix),
         lambda case: matrix.endpoints[case.sender].participant.region,
         lambda cluster, case: _send_spoofed(cluster, matrix, case),

@@ -19,8 +19,8 @@ from meshproof.probes.observers.policy.pods import (
     unprivileged_ports,
 )
 from meshproof.probes.runtime.agent_client import run_probe, start_port_listeners
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.workloads import role_pods, sending_roles
 
@@ -45,9 +45,9 @@ class Endpoints:
     ipv6: tuple[str, ...] | None
 
 
-def discover_endpoints(mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -> Endpoints:
+def discover_endpoints(clusters: Clusters, probe_set: ProbeSet, pod_set: PolicyPodSet) -> Endpoints:
     """Return the test pods, their nodes, the roles' real pods, the API and DNS servers, and the egress host."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     assert plan.policy is not None
     endpoints = [to_flow_endpoint(test_pod) for test_pod in pod_set.test_pods]
     nodes = {(test_pod.pod.region, test_pod.pod.node) for test_pod in pod_set.test_pods}
@@ -62,7 +62,7 @@ def discover_endpoints(mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -
     ]
     gaps: list[Gap] = []
     ipv6: list[str] = []
-    for region, result in mesh.observe_regions(
+    for region, result in clusters.observe_regions(
         partial(_in_cluster, plan.policy, probe_set), gaps, "workload pods and API server", ("trials",)
     ).items():
         members, has_ipv6 = result
@@ -79,7 +79,7 @@ def discover_endpoints(mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -
         host = Participant("", PeerKind.OUTSIDE, f"port {plan.egress.port}", plan.egress.address)
         endpoints.append(FlowEndpoint(host, port=plan.egress.port))
     families = None if gaps else tuple(ipv6)
-    if Capability.WORKLOAD_PROBES in mesh.fleet.capabilities:
+    if Capability.WORKLOAD_PROBES in clusters.fleet.capabilities:
         gaps += (
             Gap(pod.region, f"flows from {pod.name}", f"no probe pod on node {pod.node} may enter it", ("trials",))
             for pod in (each.participant for each in endpoints if each.pod is None)
@@ -114,16 +114,16 @@ def _in_cluster(policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster) -> tu
 
 @contextmanager
 def listening_in_database_pods(
-    mesh: Mesh, endpoints: Sequence[FlowEndpoint]
+    clusters: Clusters, endpoints: Sequence[FlowEndpoint]
 ) -> Iterator[tuple[tuple[FlowEndpoint, ...], list[Gap]]]:
     """Yield the endpoints and gaps, with UDP and SCTP listeners in the real database pods if the file allows that.
 
     TCP needs no listener, and one could take a port from a database that restarts.
     """
-    policy = mesh.fleet.plan.policy
+    policy = clusters.fleet.plan.policy
     assert policy is not None
     ports = unprivileged_ports(policy)
-    allowed = Capability.WORKLOAD_LISTENERS in mesh.fleet.capabilities
+    allowed = Capability.WORKLOAD_LISTENERS in clusters.fleet.capabilities
     chosen = [
         each for each in endpoints if allowed and each.pod and each.pod.workload and each.participant.role == DATABASE
     ]
@@ -146,7 +146,7 @@ def listening_in_database_pods(
         run_probe(cluster, endpoint.pod, [{"op": "stop", "name": name} for name in names])
 
     try:
-        results = mesh.each(chosen, lambda each: each.participant.region, listen)
+        results = clusters.each(chosen, lambda each: each.participant.region, listen)
         started = {each: result for each, result in results if isinstance(result, FlowEndpoint)}
         gaps = [
             Gap.of(each.participant.region, f"listeners in {each.participant.name}", result, ("trials",))
@@ -155,7 +155,7 @@ def listening_in_database_pods(
         ]
         yield tuple(started.get(each, each) for each in endpoints), gaps
     finally:
-        mesh.each(chosen, lambda each: each.participant.region, stop)
+        clusters.each(chosen, lambda each: each.participant.region, stop)
 
 
 def to_flow_endpoint(test_pod: PolicyPod) -> FlowEndpoint:

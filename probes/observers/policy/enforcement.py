@@ -27,7 +27,7 @@ from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods
 from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
 from meshproof.probes.observers.policy.propagation import probe_propagation
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -44,36 +44,36 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("enforcement", cross_region=True, rbac=_rules)
-def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
+def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
-    plan, policy = mesh.fleet.plan, mesh.fleet.plan.policy
-    if policy is None or Capability.POLICY not in mesh.fleet.capabilities:
+    plan, policy = clusters.fleet.plan, clusters.fleet.plan.policy
+    if policy is None or Capability.POLICY not in clusters.fleet.capabilities:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
     with ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor(max_workers=4, thread_name_prefix="policy"))
-        policy_job = pool.submit(_policies, mesh)
-        pod_set = stack.enter_context(deployed_test_pods(mesh, probe_set))
-        found, policies = discover_endpoints(mesh, probe_set, pod_set), policy_job.result()
+        policy_job = pool.submit(_policies, clusters)
+        pod_set = stack.enter_context(deployed_test_pods(clusters, probe_set))
+        found, policies = discover_endpoints(clusters, probe_set, pod_set), policy_job.result()
         predictor = PolicyPredictor(plan, policies, tuple(each.participant for each in found.endpoints))
         unused = {each: reason for each in found.endpoints if (reason := predictor.difference(each.participant))}
-        _await_test_pods(mesh, FlowMatrix(policy, plan.services_routed, found.endpoints), predictor, unused)
+        _await_test_pods(clusters, FlowMatrix(policy, plan.services_routed, found.endpoints), predictor, unused)
         used = [each for each in found.endpoints if each not in unused]
-        endpoints, unopened = stack.enter_context(listening_in_database_pods(mesh, used))
+        endpoints, unopened = stack.enter_context(listening_in_database_pods(clusters, used))
         matrix = FlowMatrix(policy, plan.services_routed, endpoints)
-        sweep_job = pool.submit(sweep_ports, mesh, matrix, SweepWidth(mesh.port_scan_width))
-        change_job = pool.submit(probe_propagation, mesh, probe_set, matrix, pod_set)
-        bypass_job = pool.submit(probe_node_ports, mesh, matrix)
-        spoof_job = pool.submit(probe_spoofing, mesh, matrix)
+        sweep_job = pool.submit(sweep_ports, clusters, matrix, SweepWidth(clusters.port_scan_width))
+        change_job = pool.submit(probe_propagation, clusters, probe_set, matrix, pod_set)
+        bypass_job = pool.submit(probe_node_ports, clusters, matrix)
+        spoof_job = pool.submit(probe_spoofing, clusters, matrix)
         stack.callback(pool.shutdown)  # the jobs end before their pods are deleted
-        direct = probe_flows(mesh, matrix.endpoints, matrix.flows())
+        direct = probe_flows(clusters, matrix.endpoints, matrix.flows())
         scans, changes, bypass, spoofed = (
             sweep_job.result(),
             change_job.result(),
             bypass_job.result(),
             spoof_job.result(),
         )
-        ipv6 = probe_ipv6(mesh, matrix) if plan.dual_stack else Enforcement((), ())
-        witnesses = probe_witnesses(mesh, probe_set, matrix, policies)
+        ipv6 = probe_ipv6(clusters, matrix) if plan.dual_stack else Enforcement((), ())
+        witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
     gaps = [
         *pod_set.gaps,
         *found.gaps,
@@ -95,7 +95,7 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     }
     gaps += (
         Gap(region, "flows over SCTP", "no test pod could open an SCTP listener", ("sctp",))
-        for region in mesh.regions
+        for region in clusters.regions
         if region not in sctp_regions
     )
     # A network set may still list the pods that were deleted, so their addresses are recorded too.
@@ -116,16 +116,16 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     return merge_families(ipv4, ipv6)
 
 
-def _policies(mesh: Mesh) -> Policies:
+def _policies(clusters: Clusters) -> Policies:
     """Return the run's snapshot of the policies if only its dry runs are incomplete, and otherwise read them."""
-    snapshot = mesh.policies()
+    snapshot = clusters.policies()
     if snapshot and all(gap.parts == ("admissions",) for gap in snapshot.gaps):
         return replace(snapshot, gaps=())
-    return read_policies(mesh)
+    return read_policies(clusters)
 
 
 def _await_test_pods(
-    mesh: Mesh, matrix: FlowMatrix, predictor: PolicyPredictor, unused: Collection[FlowEndpoint]
+    clusters: Clusters, matrix: FlowMatrix, predictor: PolicyPredictor, unused: Collection[FlowEndpoint]
 ) -> None:
     """Wait for the allowed flows of new pods, which policy admits only after their addresses have propagated."""
     flows = [
@@ -135,23 +135,23 @@ def _await_test_pods(
         if not any(matrix.endpoints[end] in unused for end in (flow.source, flow.target))
         if PeerKind.ROLE in (each.source.kind, each.target.kind) and not predictor.denies(each)
     ]
-    await_flows(mesh, matrix.endpoints, flows, within=mesh.fleet.plan.budgets.pod_ready)
+    await_flows(clusters, matrix.endpoints, flows, within=clusters.fleet.plan.budgets.pod_ready)
 
 
-def probe_ipv6(mesh: Mesh, ipv4: FlowMatrix) -> Enforcement:
+def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix) -> Enforcement:
     """Probe between the endpoints that have an IPv6 address. A test pod without one becomes a gap."""
     candidates = [each for each in ipv4.endpoints if each.listener_name or each.participant.ipv6_address]
-    results = mesh.each(candidates, lambda each: each.participant.region, partial(_over_ipv6, mesh.fleet.plan))
+    results = clusters.each(candidates, lambda each: each.participant.region, partial(_over_ipv6, clusters.fleet.plan))
     gaps = [
         Gap.of(each.participant.region, f"IPv6 listeners of {each.participant.name}", result, ("trials",))
         for each, result in results
         if isinstance(result, ProbeError)
     ]
     ready = [result for _, result in results if isinstance(result, FlowEndpoint)]
-    with listening_in_database_pods(mesh, ready) as (endpoints, unopened):
+    with listening_in_database_pods(clusters, ready) as (endpoints, unopened):
         matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
-        direct = probe_flows(mesh, endpoints, matrix.flows())
-        scans = sweep_ports(mesh, matrix, SweepWidth(mesh.port_scan_width))
+        direct = probe_flows(clusters, endpoints, matrix.flows())
+        scans = sweep_ports(clusters, matrix, SweepWidth(clusters.port_scan_width))
     gaps += (replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps))
     return Enforcement(direct.participants(endpoints), direct.trials, scans.sweeps, tuple(gaps))
 

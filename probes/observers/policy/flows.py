@@ -18,7 +18,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
 from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent, run_without_control
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3
@@ -109,9 +109,9 @@ class TrialBatch:
         return tuple(replace(each.participant, healthy=i not in self.unhealthy) for i, each in enumerate(endpoints))
 
 
-def probe_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
+def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
     """Probe all flows concurrently, and retry those whose failure could be due to load."""
-    first = _try_once(mesh, endpoints, flows, timeout=TIMEOUT_S, tries=TRIES)
+    first = _try_once(clusters, endpoints, flows, timeout=TIMEOUT_S, tries=TRIES)
     results = resolve_trials(tuple(endpoint.participant for endpoint in endpoints), first.trials)
     retries = [
         index
@@ -121,7 +121,7 @@ def probe_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[F
     ]
     if not retries:
         return first
-    second = _try_once(mesh, endpoints, [flows[index] for index in retries], timeout=2 * TIMEOUT_S, tries=2 * TRIES)
+    second = _try_once(clusters, endpoints, [flows[index] for index in retries], timeout=2 * TIMEOUT_S, tries=2 * TRIES)
     trials = list(first.trials)
     for index, trial in zip(retries, second.trials, strict=True):
         if trial.outcome is not ProbeOutcome.INCONCLUSIVE:
@@ -146,10 +146,10 @@ def _needs_retry(flow: FlowSpec, trial: FlowTrial, listener_errors: Container[in
 
 
 def quick_probe(
-    mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, timeout: float = POLL_TIMEOUT_S
+    clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, timeout: float = POLL_TIMEOUT_S
 ) -> TrialBatch:
     """Probe each flow once without controls, for polling. `timeout` is in seconds."""
-    return _try_once(mesh, endpoints, [replace(flow, controls=()) for flow in flows], timeout=timeout, tries=1)
+    return _try_once(clusters, endpoints, [replace(flow, controls=()) for flow in flows], timeout=timeout, tries=1)
 
 
 def unsent(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> ObservedFlow:
@@ -158,17 +158,19 @@ def unsent(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> ObservedFlow:
     return ObservedFlow(endpoints[flow.source].participant, endpoints[flow.target].participant, trial)
 
 
-def await_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta) -> None:
+def await_flows(
+    clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta
+) -> None:
     """Wait until every flow that can be probed passes. A timeout is not an error: later probes record the state."""
     poll(
-        lambda: quick_probe(mesh, endpoints, flows, timeout=TIMEOUT_S).trials,
+        lambda: quick_probe(clusters, endpoints, flows, timeout=TIMEOUT_S).trials,
         until=lambda trials: all(trial.outcome in (*PASSED, ProbeOutcome.INCONCLUSIVE) for trial in trials),
         within=within,
     )
 
 
 def _try_once(
-    mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, timeout: float, tries: int
+    clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, timeout: float, tries: int
 ) -> TrialBatch:
     token = secrets.token_hex(4)
     plans: dict[int, _SourcePlan] = {}
@@ -187,12 +189,12 @@ def _try_once(
         operations = plans[index].operations(endpoints, timeout, tries)
         return run_agent(cluster, pod.namespace, pod.name, operations, control=pod.self_check, enter=pod.enters)
 
-    runs = dict(mesh.each(plans, lambda index: endpoints[index].participant.region, run))
+    runs = dict(clusters.each(plans, lambda index: endpoints[index].participant.region, run))
     before, results, after = (
         {flow: result for index, plan in plans.items() for flow, result in plan.read(phase, runs[index])}
         for phase in range(3)
     )
-    logs = _query_listeners(mesh, endpoints, {flow.target for flow in flows if not flow.via})
+    logs = _query_listeners(clusters, endpoints, {flow.target for flow in flows if not flow.via})
     received = {index: arrivals for index, arrivals in logs.items() if not isinstance(arrivals, ProbeError)}
     listener_errors = {index: str(arrivals) for index, arrivals in logs.items() if isinstance(arrivals, ProbeError)}
     passed = [
@@ -309,7 +311,7 @@ def _target(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> list[Any]:
 
 
 def _query_listeners(
-    mesh: Mesh, endpoints: Sequence[FlowEndpoint], targets: Iterable[int]
+    clusters: Clusters, endpoints: Sequence[FlowEndpoint], targets: Iterable[int]
 ) -> dict[int, _Arrivals | ProbeError]:
     """Return each target's arrivals since the last query, or the error."""
 
@@ -321,7 +323,7 @@ def _query_listeners(
         return arrivals
 
     listening = [index for index in targets if endpoints[index].listener_name and endpoints[index].pod]
-    return dict(mesh.each(listening, lambda index: endpoints[index].participant.region, query))
+    return dict(clusters.each(listening, lambda index: endpoints[index].participant.region, query))
 
 
 def _was_received(

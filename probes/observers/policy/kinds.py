@@ -15,7 +15,7 @@ from meshproof.kube.errors import ApiError
 from meshproof.model.facts import Admission, Gap, Policies, PolicyObject
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Cni
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
     CILIUM_CONFIG,
@@ -97,11 +97,11 @@ def _with_tiers(verb: str, resources: Iterable[tuple[str, str]], purpose: str) -
             yield RbacRule(verb, group, f"{TIER_PREFIX}{kind}", None, purpose)
 
 
-def dry_run_policies(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
+def dry_run_policies(clusters: Clusters, objects: Iterable[PolicyObject]) -> Policies:
     """Dry-run each policy in its cluster. An error other than a validation failure becomes a gap."""
     unmodelled = {version for version, *_ in OTHER_POLICIES}
     submitted = [policy for policy in objects if policy.kind in RESUBMITTED and policy.api_version not in unmodelled]
-    results = mesh.each(submitted, lambda policy: policy.region, _dry_run)
+    results = clusters.each(submitted, lambda policy: policy.region, _dry_run)
     gaps = {}
     admissions = []
     for policy, result in results:

@@ -46,9 +46,9 @@ from meshproof.probes.observers.policy.kinds import (
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from meshproof.probes.observers.policy.removal import is_temporary
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import VERSIONS, calico_group, calico_objects, served_groups
 from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -56,19 +56,19 @@ _NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/
 
 
 @observer("policies", phase=Phase.SNAPSHOT, needs=(), rbac=policy_rules)
-def observe_policies(mesh: Mesh, _probe_set: ProbeSet) -> Policies:
+def observe_policies(clusters: Clusters, _probe_set: ProbeSet) -> Policies:
     """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
-    plan, policies = mesh.fleet.plan, read_policies(mesh)
-    enabled = mesh.fleet.effective_capabilities
-    extras = [dry_run_policies(mesh, policies.objects)] if Capability.POLICY_UPDATES in enabled else []
+    plan, policies = clusters.fleet.plan, read_policies(clusters)
+    enabled = clusters.fleet.effective_capabilities
+    extras = [dry_run_policies(clusters, policies.objects)] if Capability.POLICY_UPDATES in enabled else []
     if plan.cni is Cni.CILIUM_CLUSTERMESH and Capability.CNI_AGENTS in enabled:
-        extras.append(read_identities(mesh, database_pods(plan, policies)))
+        extras.append(read_identities(clusters, database_pods(plan, policies)))
     return merge_facts(Policies, [policies, *extras])
 
 
-def read_policies(mesh: Mesh) -> Policies:
+def read_policies(clusters: Clusters) -> Policies:
     """Read the policies and the objects that they select. A part that cannot be read becomes a gap."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     database = database_of(plan)
     readers: dict[str, Callable[[Cluster], Policies]] = {
         "objects": lambda cluster: Policies(objects=tuple(_read_objects(cluster, plan.cni)), endpoints=()),
@@ -82,7 +82,7 @@ def read_policies(mesh: Mesh) -> Policies:
         readers["remotes"] = lambda cluster: Policies(
             (), (), remotes=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
         )
-    return merge_parts(mesh, Policies, readers, "network policy")
+    return merge_parts(clusters, Policies, readers, "network policy")
 
 
 def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:

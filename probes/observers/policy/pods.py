@@ -23,7 +23,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.agent_client import start_port_listeners
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
 from meshproof.probes.runtime.workloads import client_role, look_alike_namespace
@@ -132,7 +132,7 @@ def unprivileged_ports(policy: PolicyPlan) -> tuple[int, ...]:
 
 
 @contextmanager
-def deployed_test_pods(mesh: Mesh, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
+def deployed_test_pods(clusters: Clusters, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
     """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
 
     Each region uses two nodes, each with a probe pod. The first also has a pod without a role and a database test pod.
@@ -142,18 +142,18 @@ def deployed_test_pods(mesh: Mesh, probe_set: ProbeSet) -> Iterator[PolicyPodSet
     Raises:
         ProbeError: no test pod started.
     """
-    policy = mesh.fleet.plan.policy
+    policy = clusters.fleet.plan.policy
     assert policy is not None
-    planned, extras = _matrix_pods(mesh.fleet, policy, probe_set), _propagation_pods(mesh.fleet, probe_set)
+    planned, extras = _matrix_pods(clusters.fleet, policy, probe_set), _propagation_pods(clusters.fleet, probe_set)
     try:
-        yield _start_all(mesh, policy, probe_set, planned, extras)
+        yield _start_all(clusters, policy, probe_set, planned, extras)
     finally:
-        delete_test_pods(mesh, [test_pod.pod for test_pod in (*planned, *extras)])
+        delete_test_pods(clusters, [test_pod.pod for test_pod in (*planned, *extras)])
 
 
-def delete_test_pods(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
+def delete_test_pods(clusters: Clusters, pods: Sequence[ProbePod]) -> None:
     """Delete the pods, ignoring errors: a leftover pod stops at its deadline and the next run deletes it."""
-    mesh.each(
+    clusters.each(
         pods,
         lambda pod: pod.region,
         lambda cluster, pod: cluster.delete(deploy.pod_path(pod), grace_seconds=deploy.GRACE_SECONDS),
@@ -168,21 +168,21 @@ def define_test_pod(fleet: Fleet, region: str, node: str, role: str, *, kind: Pe
 
 
 def start_test_pods(
-    mesh: Mesh, probe_set: ProbeSet, test_pods: Sequence[PolicyPod], ports: Sequence[int]
+    clusters: Clusters, probe_set: ProbeSet, test_pods: Sequence[PolicyPod], ports: Sequence[int]
 ) -> tuple[tuple[PolicyPod, ...], tuple[Gap, ...]]:
     """Create the pods and start their listeners. Return (running pods, gaps); the caller must delete the pods."""
-    policy = intent_of(mesh.fleet.plan)
+    policy = intent_of(clusters.fleet.plan)
     expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
-    selectors, locks = cache(pod_selectors), {region: Lock() for region in mesh.regions}
+    selectors, locks = cache(pod_selectors), {region: Lock() for region in clusters.regions}
 
     def create(cluster: Cluster, test_pod: PolicyPod) -> tuple[NodePorts, ApiError | None]:
-        manifest = _manifest(mesh.fleet, policy, test_pod, probe_set.run, expires)
+        manifest = _manifest(clusters.fleet, policy, test_pod, probe_set.run, expires)
         with locks[cluster.region]:
             selectors(cluster, test_pod.pod.namespace).refuse(manifest["metadata"]["labels"])
         return _create(cluster, test_pod, manifest)
 
     gaps, created = [], []
-    for test_pod, result in mesh.each(test_pods, lambda test_pod: test_pod.pod.region, create):
+    for test_pod, result in clusters.each(test_pods, lambda test_pod: test_pod.pod.region, create):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(test_pod.pod.region, f"{test_pod.role or 'no-role'} test pod", result))
             continue
@@ -199,7 +199,7 @@ def start_test_pods(
             cluster, pods, probe_set.run, START_TIMEOUT, partial(listen_in_new_pod, ports=ports)
         )
 
-    for pod, started in chain.from_iterable(mesh.observe_regions(start, gaps, "policy test pods").values()):
+    for pod, started in chain.from_iterable(clusters.observe_regions(start, gaps, "policy test pods").values()):
         test_pod = by_pod[pod.identity]
         if isinstance(started, ProbeError):
             subject = f"{test_pod.role or 'no-role'} test pod on node {pod.node}"
@@ -267,16 +267,20 @@ def _propagation_pods(fleet: Fleet, probe_set: ProbeSet) -> list[PolicyPod]:
 
 
 def _start_all(
-    mesh: Mesh, policy: PolicyPlan, probe_set: ProbeSet, planned: Sequence[PolicyPod], extras: Sequence[PolicyPod]
+    clusters: Clusters,
+    policy: PolicyPlan,
+    probe_set: ProbeSet,
+    planned: Sequence[PolicyPod],
+    extras: Sequence[PolicyPod],
 ) -> PolicyPodSet:
     ports = ports_to_probe(policy)
-    started, gaps = start_test_pods(mesh, probe_set, [*planned, *extras], ports)
+    started, gaps = start_test_pods(clusters, probe_set, [*planned, *extras], ports)
     extra_ids = {test_pod.pod.identity for test_pod in extras}
     running = [test_pod for test_pod in started if test_pod.pod.identity not in extra_ids]
     changing = [test_pod for test_pod in started if test_pod.pod.identity in extra_ids]
     if not running:
         raise ProbeError(gaps[0].error if gaps else "no probe pod is running, so no test pod was created")
-    is_client = set(probe_set.clients() if client_role(mesh.fleet) else ())
+    is_client = set(probe_set.clients() if client_role(clusters.fleet) else ())
     probes = {
         (pod.region, pod.node, pod.client_only): PolicyPod(
             pod,
@@ -284,14 +288,14 @@ def _start_all(
             CLIENT if pod in is_client else "",
             unrestricted=not pod.client_only,
         )
-        for region in mesh.regions
+        for region in clusters.regions
         for node in pick_nodes(probe_set, region)
         for pod in probe_set.pods
         if (pod.region, pod.node, pod.on_host) == (region, node, False)
     }
     missing = list(gaps)
     clients = []
-    for test_pod, listeners in mesh.each(
+    for test_pod, listeners in clusters.each(
         probes.values(),
         lambda test_pod: test_pod.pod.region,
         lambda cluster, test_pod: _listen(cluster, test_pod.pod, unprivileged_ports(policy)),

@@ -18,7 +18,7 @@ from meshproof.probes.observers.policy.endpoints import SCAN_SUFFIX
 from meshproof.probes.observers.policy.flows import PASSED, FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.runtime.agent_client import Operation, column, run_agent, start_port_listeners
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 
 TIMEOUT_S = 1.2
 """Covers one SYN retransmission (after 1 s) for packets lost in the burst."""
@@ -34,7 +34,7 @@ EXEC_TIMEOUT = timedelta(seconds=90)
 
 
 class SweepWidth(str, Enum):
-    """The value of `--policy-sweep`: how many TCP ports are scanned."""
+    """The value of `--port-scan`: how many TCP ports are scanned."""
 
     NONE = "none"
     SAMPLE = "sample"
@@ -49,17 +49,17 @@ class SweepResults:
     gaps: tuple[Gap, ...] = ()
 
 
-def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResults:
+def sweep_ports(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> SweepResults:
     """Scan all region pairs concurrently, TCP first and then UDP."""
     if width is SweepWidth.NONE:
         return SweepResults(())
-    rng = Random(mesh.run_id)  # noqa: S311 - to sample ports, not to keep a secret
+    rng = Random(clusters.run_id)  # noqa: S311 - to sample ports, not to keep a secret
     all_ports = range(1, MAX_PORT + 1)
     tcp = sorted(rng.sample(all_ports, TCP_SAMPLE)) if width is SweepWidth.SAMPLE else []
     udp = sorted(rng.sample(all_ports, UDP_SAMPLE))
     pairs = list(_pairs(matrix))
     targets = {target for _, target in pairs if _may_listen(matrix.endpoints[target])}
-    listeners = dict(mesh.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp)))
+    listeners = dict(clusters.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp)))
     gaps = [
         Gap.of(matrix.region(target), "UDP sweep listeners", ports or "none could be opened", ("sweeps",))
         for target, ports in listeners.items()
@@ -70,7 +70,7 @@ def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResul
     def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortSweep]:
         return list(_sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners.get(pair[1], ()))))
 
-    for (source, _target), result in mesh.each(pairs, lambda pair: matrix.region(pair[0]), run):
+    for (source, _target), result in clusters.each(pairs, lambda pair: matrix.region(pair[0]), run):
         if isinstance(result, ProbeError):
             name = matrix.endpoints[source].participant.name
             gaps.append(Gap.of(matrix.region(source), f"sweeps from {name}", result, ("sweeps",)))

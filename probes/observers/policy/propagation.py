@@ -30,7 +30,7 @@ from meshproof.probes.observers.policy.pods import (
 )
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.agent_client import ROUND_MARK, Operation, run_agent, run_without_control
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
 
@@ -52,7 +52,9 @@ class PropagationResults:
     gaps: tuple[Gap, ...] = ()
 
 
-def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_set: PolicyPodSet) -> PropagationResults:
+def probe_propagation(
+    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, pod_set: PolicyPodSet
+) -> PropagationResults:
     """Relabel one pod and recreate another in every region that uses database test pods. A failure becomes a gap."""
     results: list[PropagationResults] = []
     planned = [
@@ -61,7 +63,7 @@ def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_s
     ]
     usable = {matrix.region(index) for index in matrix.select(PeerKind.ROLE, DATABASE)}
     planned = [each for each in planned if each[1].pod.region in usable]
-    attempts = map_concurrently(lambda each: each[2](mesh, probe_set, matrix, each[1]), planned, catch=ProbeError)
+    attempts = map_concurrently(lambda each: each[2](clusters, probe_set, matrix, each[1]), planned, catch=ProbeError)
     for (subject, test_pod, _), result in attempts:
         if isinstance(result, ProbeError):
             results.append(PropagationResults(gaps=(Gap.of(test_pod.pod.region, subject, result, ("changes",)),)))
@@ -74,27 +76,27 @@ def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_s
 
 
 def _probe_relabelled(
-    mesh: Mesh, _probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
+    clusters: Clusters, _probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
 ) -> tuple[FlowEndpoint, tuple[FlowTrial, ...]]:
     """Probe a pod before and after it gets the database labels. Raises ProbeError."""
     region = test_pod.pod.region
-    pod_selectors(mesh.cluster(region), test_pod.pod.namespace).refuse(matrix.policy.labels(DATABASE, region))
+    pod_selectors(clusters.cluster(region), test_pod.pod.namespace).refuse(matrix.policy.labels(DATABASE, region))
     extended, target = _add_pod(matrix, replace(test_pod, kind=PeerKind.ROLE, role=DATABASE))
     denied, allowed = _flows(extended, target, ProbeMode.LABELLED_LATER)
     open_before = [replace(flow, must_pass=True, controls=()) for flow in denied]
-    held, port = denied[0], _start_sink(mesh.cluster(region), test_pod.pod)
+    held, port = denied[0], _start_sink(clusters.cluster(region), test_pod.pod)
     stop, connected = threading.Event(), threading.Event()
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="hold") as pool:
-        holding = pool.submit(_hold, mesh, extended.endpoints[held.source], test_pod.pod, port, connected, stop)
+        holding = pool.submit(_hold, clusters, extended.endpoints[held.source], test_pod.pod, port, connected, stop)
         try:
-            before = probe_flows(mesh, extended.endpoints, open_before)
+            before = probe_flows(clusters, extended.endpoints, open_before)
             connected.wait(CONNECT_TIMEOUT.total_seconds())
-            mesh.cluster(region).patch(
+            clusters.cluster(region).patch(
                 deploy.pod_path(test_pod.pod), {"metadata": {"labels": matrix.policy.labels(DATABASE, region)}}
             )
-            _await(mesh, extended, denied[:1], passes=False, timeout=mesh.fleet.plan.budgets.convergence)
-            _await(mesh, extended, allowed[:1], passes=True, timeout=mesh.fleet.plan.budgets.pod_ready)
-            after = probe_flows(mesh, extended.endpoints, [*denied, *allowed])
+            _await(clusters, extended, denied[:1], passes=False, timeout=clusters.fleet.plan.budgets.convergence)
+            _await(clusters, extended, allowed[:1], passes=True, timeout=clusters.fleet.plan.budgets.pod_ready)
+            after = probe_flows(clusters, extended.endpoints, [*denied, *allowed])
         finally:
             stop.set()
         outcome, detail = holding.result()
@@ -104,21 +106,21 @@ def _probe_relabelled(
 
 
 def _probe_recreated(
-    mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
+    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
 ) -> tuple[FlowEndpoint, tuple[FlowTrial, ...]]:
     """Replace a pod by one with the same node and labels, and probe that. Raises ProbeError."""
-    mesh.cluster(test_pod.pod.region).delete(deploy.pod_path(test_pod.pod), grace_seconds=0)
-    replacement = define_test_pod(mesh.fleet, test_pod.pod.region, test_pod.pod.node, DATABASE)
+    clusters.cluster(test_pod.pod.region).delete(deploy.pod_path(test_pod.pod), grace_seconds=0)
+    replacement = define_test_pod(clusters.fleet, test_pod.pod.region, test_pod.pod.node, DATABASE)
     try:
-        running, gaps = start_test_pods(mesh, probe_set, [replacement], ports_to_probe(matrix.policy))
+        running, gaps = start_test_pods(clusters, probe_set, [replacement], ports_to_probe(matrix.policy))
         if not running:
             raise ProbeError(gaps[0].error, gaps[0].reason)
         extended, target = _add_pod(matrix, running[0])
         denied, allowed = _flows(extended, target, ProbeMode.AFTER_RESTART)
-        _await(mesh, extended, allowed[:1], passes=True, timeout=mesh.fleet.plan.budgets.pod_ready)
-        return extended.endpoints[target], probe_flows(mesh, extended.endpoints, [*denied, *allowed]).trials
+        _await(clusters, extended, allowed[:1], passes=True, timeout=clusters.fleet.plan.budgets.pod_ready)
+        return extended.endpoints[target], probe_flows(clusters, extended.endpoints, [*denied, *allowed]).trials
     finally:
-        delete_test_pods(mesh, [replacement.pod])
+        delete_test_pods(clusters, [replacement.pod])
 
 
 def _add_pod(matrix: FlowMatrix, test_pod: PolicyPod) -> tuple[FlowMatrix, int]:
@@ -154,10 +156,12 @@ def _flows(matrix: FlowMatrix, target: int, mode: ProbeMode) -> tuple[list[FlowS
     return denied, allowed
 
 
-def _await(mesh: Mesh, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, passes: bool, timeout: timedelta) -> None:
+def _await(
+    clusters: Clusters, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, passes: bool, timeout: timedelta
+) -> None:
     """Wait for the expected result. A timeout is not an error: the subsequent probes record the state."""
     poll(
-        lambda: quick_probe(mesh, matrix.endpoints, flows).trials,
+        lambda: quick_probe(clusters, matrix.endpoints, flows).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is passes for trial in trials),
         within=timeout,
         wait=POLL_WAIT,
@@ -179,7 +183,12 @@ def _start_sink(cluster: Cluster, pod: ProbePod) -> int:
 
 
 def _hold(
-    mesh: Mesh, source: FlowEndpoint, target: ProbePod, port: int, connected: threading.Event, stop: threading.Event
+    clusters: Clusters,
+    source: FlowEndpoint,
+    target: ProbePod,
+    port: int,
+    connected: threading.Event,
+    stop: threading.Event,
 ) -> tuple[ProbeOutcome, str]:
     """Hold a connection until `stop` is set. Return OPEN if it still carried data at the end."""
     pod = source.pod
@@ -197,7 +206,7 @@ def _hold(
         return b"\n" if stop.is_set() else b""
 
     try:
-        cluster = mesh.cluster(pod.region)
+        cluster = clusters.cluster(pod.region)
         run = run_agent(cluster, pod.namespace, pod.name, [operation], within=2 * MAX_HOLD, on_stdout=on_output)
     except ProbeError as error:
         return ProbeOutcome.INCONCLUSIVE, str(error)

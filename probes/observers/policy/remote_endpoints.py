@@ -19,8 +19,8 @@ from meshproof.probes.observers.calico.federation import (
 )
 from meshproof.probes.observers.cilium.api import CliOutput, all_agents, ipcache_lookup_command, query_agents
 from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod, calico_group, calico_objects
-from meshproof.probes.runtime.mesh import Mesh
 
 
 def read_federation(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]:
@@ -68,7 +68,7 @@ def _parse_cidrs(texts: Iterable[str]) -> Iterator[IPv4Network]:
             continue  # IPv6 or malformed; policy lint reports the latter
 
 
-def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
+def read_identities(clusters: Clusters, pods: Collection[PolicyEndpoint]) -> Policies:
     """Read which of the pods each Cilium agent has in its ipcache or in audit mode, and its remote clusters' status."""
     addresses = {pod.address: pod.region for pod in pods if pod.address is not None}
     commands = {"ipcache": ipcache_lookup_command(addresses), "status": '"$cilium" status -o json'}
@@ -81,13 +81,13 @@ def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
         cached = [entry.prefix for entry in result["ipcache"].read(parse_ipcache)]
         return result["status"].read(parse_status), cached, in_audit
 
-    agents, gaps = all_agents(mesh, "pods of other clusters")
+    agents, gaps = all_agents(clusters, "pods of other clusters")
     remotes: list[RemoteEndpoints] = []
     audited: list[tuple[str, IPv4Address]] = []
-    results = query_agents(mesh, agents, commands, read)
+    results = query_agents(clusters, agents, commands, read)
     for agent, (status, cached, in_audit) in node_results(results, gaps, "pods of other clusters"):
         audited += ((agent.region, address) for address in in_audit)
-        for region in mesh.fleet.plan.others(agent.region):
+        for region in clusters.fleet.plan.others(agent.region):
             cidrs = tuple(cidr for cidr in cached if addresses.get(cidr[0]) == region.name)
             remotes.append(_agent_view(agent, region, cidrs, status))
     unread = tuple(replace(gap, parts=("remotes",)) for gap in gaps)

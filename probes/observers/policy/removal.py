@@ -25,18 +25,18 @@ from meshproof.probes.observers.policy.pods import (
     start_test_pods,
 )
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CONTROL_PORT = deploy.TCP_PORT
 """The only TCP port that the temporary policy allows: the positive control of its denials."""
 
 
-def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Partitions) -> PolicyRemoval:
+def observe_removal(clusters: Clusters, probe_set: ProbeSet, partitions: Partitions) -> PolicyRemoval:
     """Probe between each selected pod and a peer in every region, in both directions.
 
     Args:
-        mesh: the clusters.
+        clusters: the clusters.
         probe_set: the run's probes, whose nodes are used.
         partitions: regions that are partitioned from each other; nothing is probed between them.
 
@@ -44,24 +44,24 @@ def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Partitions) -> 
         ApiError: a temporary policy could not be created or deleted.
     """
     planned = [
-        define_test_pod(mesh.fleet, region, node, "", kind=PeerKind.NO_ROLE)
-        for region in mesh.regions
+        define_test_pod(clusters.fleet, region, node, "", kind=PeerKind.NO_ROLE)
+        for region in clusters.regions
         for node in pick_nodes(probe_set, region)
     ]
     to_select = {test_pod.pod.region: test_pod.pod.name for test_pod in planned}.values()
-    ports = sorted({UNDECLARED_PORT, *database_of(mesh.fleet.plan).ports})
+    ports = sorted({UNDECLARED_PORT, *database_of(clusters.fleet.plan).ports})
     try:
-        test_pods, gaps = start_test_pods(mesh, probe_set, planned, [CONTROL_PORT, *ports])
+        test_pods, gaps = start_test_pods(clusters, probe_set, planned, [CONTROL_PORT, *ports])
         endpoints = [to_flow_endpoint(test_pod) for test_pod in test_pods]
         selected = [index for index, test_pod in enumerate(test_pods) if test_pod.pod.name in to_select]
         flows = list(_flows(endpoints, selected, ports, partitions))
-        before = probe_flows(mesh, endpoints, flows)
+        before = probe_flows(clusters, endpoints, flows)
         passed = [flow for flow, trial in zip(flows, before.trials, strict=True) if trial.outcome is ProbeOutcome.OPEN]
-        with isolated(mesh, [test_pods[index].pod for index in selected]):
-            during = _probe_after_convergence(mesh, endpoints, flows, passed, must_pass=False)
-        after = _probe_after_convergence(mesh, endpoints, flows, passed, must_pass=True)
+        with isolated(clusters, [test_pods[index].pod for index in selected]):
+            during = _probe_after_convergence(clusters, endpoints, flows, passed, must_pass=False)
+        after = _probe_after_convergence(clusters, endpoints, flows, passed, must_pass=True)
     finally:
-        delete_test_pods(mesh, [test_pod.pod for test_pod in planned])
+        delete_test_pods(clusters, [test_pod.pod for test_pod in planned])
     participants = replace(before, unhealthy=before.unhealthy | during.unhealthy | after.unhealthy).participants(
         endpoints
     )
@@ -70,11 +70,11 @@ def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Partitions) -> 
 
 
 @contextmanager
-def isolated(mesh: Mesh, pods: Sequence[ProbePod]) -> Iterator[None]:
+def isolated(clusters: Clusters, pods: Sequence[ProbePod]) -> Iterator[None]:
     """Apply a NetworkPolicy to each pod within the context. It is garbage-collected with the pod. Raises ApiError."""
     with ExitStack() as stack:
         for pod in pods:
-            cluster = mesh.cluster(pod.region)
+            cluster = clusters.cluster(pod.region)
             path = f"/apis/networking.k8s.io/v1/namespaces/{pod.namespace}/networkpolicies"
             metadata = deploy.owned_by(cluster.get(deploy.pod_path(pod)), pod.name)
             kind = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
@@ -112,7 +112,7 @@ def _flows(
 
 
 def _probe_after_convergence(
-    mesh: Mesh,
+    clusters: Clusters,
     endpoints: Sequence[FlowEndpoint],
     flows: Sequence[FlowSpec],
     watched: Sequence[FlowSpec],
@@ -121,8 +121,8 @@ def _probe_after_convergence(
 ) -> TrialBatch:
     """Probe the flows when the watched ones show the change, or when the convergence budget has run out."""
     poll(
-        lambda: quick_probe(mesh, endpoints, watched).trials,
+        lambda: quick_probe(clusters, endpoints, watched).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is must_pass for trial in trials),
-        within=mesh.fleet.plan.budgets.convergence,
+        within=clusters.fleet.plan.budgets.convergence,
     )
-    return probe_flows(mesh, endpoints, [replace(flow, must_pass=must_pass) for flow in flows])
+    return probe_flows(clusters, endpoints, [replace(flow, must_pass=must_pass) for flow in flows])

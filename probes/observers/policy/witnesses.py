@@ -27,7 +27,7 @@ from meshproof.probes.observers.policy.pods import (
     start_test_pods,
 )
 from meshproof.probes.runtime.agent_client import start_port_listeners
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 MAX_PODS = 6
@@ -37,28 +37,28 @@ _NO_VANTAGE_POINT = "no pair of probe endpoints matches the flow"
 
 
 def probe_witnesses(
-    mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies
+    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies
 ) -> tuple[WitnessProbe, ...]:
     """Return one result per excess in each cluster that was read completely."""
-    snapshot, remainder = evaluate_remainder(policies, mesh.fleet.plan, probe_addresses(matrix.participants()))
+    snapshot, remainder = evaluate_remainder(policies, clusters.fleet.plan, probe_addresses(matrix.participants()))
     unread = {gap.region for gap in policies.gaps}
     excesses = [each for each in remainder.excess if each.pod.cluster not in unread]
-    points = _VantagePoints(mesh, snapshot)
+    points = _VantagePoints(clusters, snapshot)
     for endpoint in matrix.endpoints:
         if endpoint.pod or endpoint.participant.kind is PeerKind.OUTSIDE:
             points.add(endpoint)
     flows = [points.flow(each) for each in excesses]
     planned = _new_pods(
-        mesh, probe_set, snapshot, [each for each, flow in zip(excesses, flows, strict=True) if not flow]
+        clusters, probe_set, snapshot, [each for each, flow in zip(excesses, flows, strict=True) if not flow]
     )
     try:
-        running, gaps = start_test_pods(mesh, probe_set, planned, [UNDECLARED_PORT]) if planned else ((), ())
+        running, gaps = start_test_pods(clusters, probe_set, planned, [UNDECLARED_PORT]) if planned else ((), ())
         for test_pod in running:
             points.add(to_flow_endpoint(test_pod), dict(test_pod.labels))
         flows = [flow or points.flow(each) for each, flow in zip(excesses, flows, strict=True)]
-        results = _send(mesh, points.endpoints, list(dict.fromkeys(filter(None, flows))))
+        results = _send(clusters, points.endpoints, list(dict.fromkeys(filter(None, flows))))
     finally:
-        delete_test_pods(mesh, [test_pod.pod for test_pod in planned])
+        delete_test_pods(clusters, [test_pod.pod for test_pod in planned])
     unsent = None, "; ".join([_NO_VANTAGE_POINT, *(gap.error for gap in gaps[:1])])
     return tuple(
         WitnessProbe(
@@ -71,8 +71,8 @@ def probe_witnesses(
 class _VantagePoints:
     """The available probe endpoints, each with its counterpart in the policy model."""
 
-    def __init__(self, mesh: Mesh, snapshot: PolicySnapshot) -> None:
-        self._plan, self._snapshot = mesh.fleet.plan, snapshot
+    def __init__(self, clusters: Clusters, snapshot: PolicySnapshot) -> None:
+        self._plan, self._snapshot = clusters.fleet.plan, snapshot
         self.endpoints: list[FlowEndpoint] = []
         self._models: list[Endpoint] = []
 
@@ -107,23 +107,23 @@ class _VantagePoints:
 
 
 def _new_pods(
-    mesh: Mesh, probe_set: ProbeSet, snapshot: PolicySnapshot, excesses: Sequence[ExcessFlows]
+    clusters: Clusters, probe_set: ProbeSet, snapshot: PolicySnapshot, excesses: Sequence[ExcessFlows]
 ) -> list[PolicyPod]:
     """Define test pods with the peer labels that the excesses require."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     assert plan.policy is not None
-    namespace = plan.policy.namespace or mesh.fleet.probe_namespace
+    namespace = plan.policy.namespace or clusters.fleet.probe_namespace
     needed = filter(None, (labels_to_probe(plan, snapshot, each, namespace) for each in excesses if not each.internal))
     distinct = dict.fromkeys((region, tuple(labels.items())) for region, labels in needed)
     return [
-        replace(define_test_pod(mesh.fleet, region, node, "", kind=PeerKind.NO_ROLE), labels=labels)
+        replace(define_test_pod(clusters.fleet, region, node, "", kind=PeerKind.NO_ROLE), labels=labels)
         for region, labels in list(distinct)[:MAX_PODS]
         for node in pick_nodes(probe_set, region)[:1]
     ]
 
 
 def _send(
-    mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]
+    clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]
 ) -> dict[FlowSpec, tuple[bool | None, str]]:
     """Return (arrived, description) for each flow, or (None, error) if it could not be sent."""
     results: dict[FlowSpec, tuple[bool | None, str]] = {}
@@ -133,12 +133,12 @@ def _send(
         if pod and not pod.workload and flow.kind in ("udp", "sctp") and listener not in listening:
             try:
                 name, ports = f"{flow.kind}-{flow.port}", {flow.kind: [flow.port]}
-                start_port_listeners(mesh.cluster(pod.region), pod, name, ports, ttl=POD_TTL)
+                start_port_listeners(clusters.cluster(pod.region), pod, name, ports, ttl=POD_TTL)
                 listening.add(listener)
             except ProbeError as error:
                 results[flow] = None, str(error)
     ready = [flow for flow in flows if flow not in results]
-    trials = probe_flows(mesh, endpoints, ready).trials if ready else ()
+    trials = probe_flows(clusters, endpoints, ready).trials if ready else ()
     for flow, observed in zip(
         ready, resolve_trials(tuple(endpoint.participant for endpoint in endpoints), trials), strict=True
     ):

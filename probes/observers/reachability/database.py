@@ -32,7 +32,7 @@ from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.runtime.agent_client import Operation, run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 REQUEST_BYTES = 9700
@@ -50,11 +50,11 @@ Node = tuple[str, str]
 
 
 @observer("database_ports", after=["mtu"], cross_region=True, needs_database=True)
-def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
+def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabasePorts:
     """Exchange full-size segments from every node with the ports that the policy intent opens to clients."""
     clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())
-    plan, prober = mesh.fleet.plan, PairProber(mesh, replace(probe_set, pods=clients))
-    members = _members(mesh, prober)
+    plan, prober = clusters.fleet.plan, PairProber(clusters, replace(probe_set, pods=clients))
+    members = _members(clusters, prober)
     targets: dict[Node, list[tuple[MemberPod, int]]] = {}
     for count in range(MAX_PODS, 0, -1):
         targets = {
@@ -67,7 +67,7 @@ def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
         return DatabasePorts(gaps=(Gap("", "database ports", "traffic_limit is too low to cover every node"),))
 
     exchanges: list[PayloadExchange] = []
-    for node, result in mesh.each(
+    for node, result in clusters.each(
         filter(targets.get, targets),
         lambda node: node[0],
         lambda cluster, node: exchange_payloads(cluster, prober.pod(node), database_of(plan), targets[node]),
@@ -79,14 +79,14 @@ def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
         else:
             exchanges += result
     sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
-    samples, gaps = sample_services(mesh, map(prober.pod, prober.nodes()), _service_paths(mesh, prober))
+    samples, gaps = sample_services(clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober))
     return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples)
 
 
-def _service_paths(mesh: Mesh, prober: PairProber) -> Iterator[ServicePath]:
+def _service_paths(clusters: Clusters, prober: PairProber) -> Iterator[ServicePath]:
     """Yield the path from every node to the ClusterIP of its region's Service for SQL clients, if it has one."""
-    plan, database = mesh.fleet.plan, database_of(mesh.fleet.plan)
-    for region, services in mesh.observe_regions(
+    plan, database = clusters.fleet.plan, database_of(clusters.fleet.plan)
+    for region, services in clusters.observe_regions(
         lambda cluster: cluster.items("/api/v1/services"), prober.gaps, "the database's Service"
     ).items():
         if database.sql_port in _client_ports(plan, region, region):
@@ -128,10 +128,10 @@ def payload_request(database: DatabasePlan, port: int) -> dict[str, Any]:
 
 
 @observer("database_routes", phase=Phase.IMMEDIATE)
-def observe_database_routes(mesh: Mesh, probe_set: ProbeSet) -> DatabaseRoutes:
+def observe_database_routes(clusters: Clusters, probe_set: ProbeSet) -> DatabaseRoutes:
     """Ask every node's kernel how it routes TCP to the database's ports: its own, and that of its pods."""
-    prober, ports = PairProber(mesh, probe_set), database_of(mesh.fleet.plan).ports
-    members = _members(mesh, prober)
+    prober, ports = PairProber(clusters, probe_set), database_of(clusters.fleet.plan).ports
+    members = _members(clusters, prober)
     probes = {node: prober.pod(node).address for node in prober.nodes()}
     planned = {}
     for node, pods in _assign(prober.nodes(on_host=True), members, MAX_PODS).items():
@@ -173,9 +173,9 @@ def observe_database_routes(mesh: Mesh, probe_set: ProbeSet) -> DatabaseRoutes:
     return DatabaseRoutes(tuple(found), tuple(prober.gaps))
 
 
-def _members(mesh: Mesh, prober: PairProber) -> list[MemberPod]:
+def _members(clusters: Clusters, prober: PairProber) -> list[MemberPod]:
     members: list[MemberPod] = []
-    for region, pods in mesh.each_region(lambda cluster: list_members(cluster, database_of(mesh.fleet.plan))):
+    for region, pods in clusters.each_region(lambda cluster: list_members(cluster, database_of(clusters.fleet.plan))):
         if isinstance(pods, ProbeError) or not pods:
             prober.gaps.append(Gap.of(region, "database pods", pods or "there are none"))
         else:

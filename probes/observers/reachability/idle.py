@@ -12,8 +12,8 @@ from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
 from meshproof.probes.observers.observer import Phase, node_results, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber, Results
 from meshproof.probes.runtime.agent_client import Operation, run_operation
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.5
@@ -30,24 +30,24 @@ AGENT_TIMEOUT = timedelta(seconds=20)
 SETTINGS = ("count", "max", "tcp_timeout_established", "tcp_loose")
 
 
-def open_idle_connections(mesh: Mesh, probe_set: ProbeSet) -> float:
+def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
     """Start the idle connections and the heartbeat, unless that is done. Return the age of the newest, in seconds.
 
     Nodes are connected as well as pods, because a middlebox does not see the connections inside a tunnel. Errors are
     left to `observe_idle`.
     """
-    prober = PairProber(mesh, probe_set)
+    prober = PairProber(clusters, probe_set)
     _beat(prober, check=False)
     held = _hold(prober, check=False)
     return min((float(results[0].get("age", 0)) for _, results in held), default=0.0)
 
 
 @observer("idle", phase=Phase.LAST, after=["performance"])
-def observe_idle(mesh: Mesh, probe_set: ProbeSet) -> IdleConnections:
+def observe_idle(clusters: Clusters, probe_set: ProbeSet) -> IdleConnections:
     """Wait until the connections have been idle for the plan's `soak`, then send data on them."""
-    if soak := mesh.fleet.plan.soak:
-        time.sleep(max(0.0, soak.total_seconds() - open_idle_connections(mesh, probe_set)))
-    prober = PairProber(mesh, probe_set)
+    if soak := clusters.fleet.plan.soak:
+        time.sleep(max(0.0, soak.total_seconds() - open_idle_connections(clusters, probe_set)))
+    prober = PairProber(clusters, probe_set)
     samples = [
         IdleSample(pair, result["idle"], result["survived"], result["reset"], result["control"])
         for pairs, results in _hold(prober, check=True)
@@ -93,11 +93,11 @@ def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
 
 
 @observer("conntrack", phase=Phase.IMMEDIATE)
-def observe_conntrack(mesh: Mesh, probe_set: ProbeSet) -> Conntrack:
+def observe_conntrack(clusters: Clusters, probe_set: ProbeSet) -> Conntrack:
     """Read the conntrack sysctls of every node through its host network probe pod."""
     read = {"op": "read", "files": [f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SETTINGS]}
     tables, untracked, gaps = [], 0, list(probe_set.gaps)
-    results = mesh.each(
+    results = clusters.each(
         probe_set.on_hosts(), lambda pod: pod.region, partial(run_operation, operation=read, within=AGENT_TIMEOUT)
     )
     for pod, result in node_results(results, gaps, "conntrack"):

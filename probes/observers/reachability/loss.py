@@ -8,7 +8,7 @@ from meshproof.model.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.runtime.agent_client import Operation, column
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 FLOWS = 36
@@ -28,13 +28,13 @@ UDP_WINDOW = 18
 
 
 @observer("loss", phase=Phase.IMMEDIATE, cross_region=True)
-def observe_loss(mesh: Mesh, probe_set: ProbeSet) -> PacketLoss:
+def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
     """Sample every planned pair, then take a larger sample where anything was lost. Both samples count."""
-    prober = PairProber(mesh, probe_set)
+    prober = PairProber(clusters, probe_set)
     pairs = prober.plan("loss", _cost(FLOWS, SEGMENTS, DATAGRAMS))
     # Without any loss, 4.6 / budget packets bound the rate by the budget with 99% confidence.
     fewest = min(Counter(pair.regions for pair in pairs if len(set(pair.regions)) > 1).values(), default=1)
-    segments = min(MAX_SEGMENTS, max(SEGMENTS, ceil(4.7 / mesh.fleet.plan.budgets.loss / fewest / FLOWS)))
+    segments = min(MAX_SEGMENTS, max(SEGMENTS, ceil(4.7 / clusters.fleet.plan.budgets.loss / fewest / FLOWS)))
     if len(pairs) > prober.affordable("loss", _cost(FLOWS, segments, DATAGRAMS)):
         segments = SEGMENTS
     first = _sample(prober, pairs, FLOWS, segments, DATAGRAMS)

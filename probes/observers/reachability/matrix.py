@@ -17,8 +17,8 @@ from meshproof.model.sampling import (
 )
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent, start_port_listeners
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
-from meshproof.probes.runtime.mesh import Mesh
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.0
@@ -31,27 +31,27 @@ NODE_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP)
 
 
 @observer("reachability", phase=Phase.IMMEDIATE)
-def observe_reachability(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
+def observe_reachability(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix:
     """Run the agent in all probe pods concurrently and return the connectivity matrix.
 
     Pod and node pairs are sampled above `probes.full_mesh_limit`. An agent failure makes its probes inconclusive.
     """
-    matrix = _probe_matrix(mesh, probe_set)
-    if mesh.fleet.plan.dual_stack:
-        return replace(matrix, ipv6=_probe_matrix(mesh, _listen_on_ipv6(mesh, probe_set)))
+    matrix = _probe_matrix(clusters, probe_set)
+    if clusters.fleet.plan.dual_stack:
+        return replace(matrix, ipv6=_probe_matrix(clusters, _listen_on_ipv6(clusters, probe_set)))
     return matrix
 
 
-def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
+def _listen_on_ipv6(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
     """Return the pod-network probes with IPv6 listeners, and a gap for each that has none."""
 
     def listen(cluster: Cluster, pod: ProbePod) -> ProbePod:
-        pod, ports = pod.over_ipv6(mesh.fleet.plan), {"tcp": [pod.tcp_port], "udp": [pod.udp_port]}
+        pod, ports = pod.over_ipv6(clusters.fleet.plan), {"tcp": [pod.tcp_port], "udp": [pod.udp_port]}
         if len(start_port_listeners(cluster, pod, "matrix", ports, ttl=POD_TTL)) < len(ports):
             raise ProbeError(f"UDP port {pod.udp_port} could not be bound")
         return pod
 
-    results = mesh.each(probe_set.on_pods(), lambda pod: pod.region, listen)
+    results = clusters.each(probe_set.on_pods(), lambda pod: pod.region, listen)
     gaps = (
         Gap.of(pod.region, f"listeners of {pod.name}", result)
         for pod, result in results
@@ -61,18 +61,18 @@ def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
     return replace(probe_set, pods=pods, gaps=(*probe_set.gaps, *gaps))
 
 
-def _probe_matrix(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
+def _probe_matrix(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix:
     pods = [pod for pod in probe_set.pods if not pod.client_only]  # their namespace may have any policy
-    sample = choose_sample(((pod.region, pod.node) for pod in pods), mesh.fleet.full_mesh_limit, mesh.run_id)
-    targets, sampling = choose_targets(pods, mesh.fleet.full_mesh_limit, mesh.run_id, sample)
-    if not mesh.fleet.plan.underlay.probe_traffic:  # the drops would be diagnosed as a partition
+    sample = choose_sample(((pod.region, pod.node) for pod in pods), clusters.fleet.full_mesh_limit, clusters.run_id)
+    targets, sampling = choose_targets(pods, clusters.fleet.full_mesh_limit, clusters.run_id, sample)
+    if not clusters.fleet.plan.underlay.probe_traffic:  # the drops would be diagnosed as a partition
         targets = {a: tuple(b for b in chosen if pods[a].region == pods[b].region) for a, chosen in targets.items()}
 
     def run(cluster: Cluster, source: int) -> AgentRun:
         return _run(cluster, pods[source], [pods[target] for target in targets[source]])
 
     started = time.monotonic()
-    runs = mesh.each(range(len(pods)), lambda source: pods[source].region, run)
+    runs = clusters.each(range(len(pods)), lambda source: pods[source].region, run)
     seconds = time.monotonic() - started
     probes: list[Probe] = []
     for source, result in runs:

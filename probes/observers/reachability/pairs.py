@@ -11,7 +11,7 @@ from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, NodePair
 from meshproof.probes.runtime.agent_client import Operation, run_probe
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 PACKET_BYTES = 120
@@ -36,8 +36,8 @@ Results = Sequence[dict[str, Any]]
 class PairProber:
     """Probes between the nodes of a probe set. `gaps` collects what could not be observed."""
 
-    def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
-        self._mesh = mesh
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
+        self._clusters = clusters
         pods = (*first_on_each_node(probe_set), *probe_set.on_hosts())
         self._pods = {((pod.region, pod.node), pod.on_host): pod for pod in pods}
         self.gaps = list(probe_set.gaps)
@@ -52,7 +52,7 @@ class PairProber:
 
     def affordable(self, purpose: str, cost: float) -> int:
         """Return how many probes of `cost` bytes fit in the purpose's share of the traffic limit."""
-        return int(self._mesh.fleet.plan.traffic_limit * SHARES[purpose] / cost)
+        return int(self._clusters.fleet.plan.traffic_limit * SHARES[purpose] / cost)
 
     def plan(self, purpose: str, cost: float) -> list[NodePair]:
         """Return as many pairs as the traffic limit allows. If they cannot cover every node, record a gap instead."""
@@ -83,7 +83,7 @@ class PairProber:
         for pair in pairs:
             by_source[self.pod(pair.source, on_host=pair.on_host)].append(pair)
         lanes: list[list[ProbePod]] = []
-        for region in self._mesh.regions:
+        for region in self._clusters.regions:
             sources = [pod for pod in by_source if pod.region == region]
             count = min(MAX_CONCURRENT_EXECS, 1 + len(sources) // NODES_PER_LANE) if in_turn else len(sources)
             lanes += filter(None, (sources[index::count] for index in range(count)))
@@ -98,7 +98,7 @@ class PairProber:
             return results
 
         done = []
-        for lane, outcome in self._mesh.each(lanes, lambda lane: lane[0].region, run_lane):
+        for lane, outcome in self._clusters.each(lanes, lambda lane: lane[0].region, run_lane):
             for pod, results in zip(lane, outcome if isinstance(outcome, list) else [outcome] * len(lane), strict=True):
                 if isinstance(results, ProbeError):
                     self.gaps.append(

@@ -13,7 +13,7 @@ from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.runtime.agent_client import Operation, column, run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
@@ -22,16 +22,16 @@ KINDS = {"dns-udp": ProbeProtocol.UDP, "dns-tcp": ProbeProtocol.TCP}
 
 
 @observer("paths")
-def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
+def observe_paths(clusters: Clusters, probe_set: ProbeSet) -> Paths:
     """Query every kube-dns ClusterIP from one pod per region, and connect to the egress target from one per node."""
-    plan = mesh.fleet.plan
+    plan = clusters.fleet.plan
     sources = first_on_each_node(probe_set)
     dns_clients = {pod.region: pod.identity for pod in reversed(sources)}
     services: list[ServiceProbe] = []
     egress: list[EgressProbe] = []
     gaps = [
         Gap.of(region, "ClusterIPs and egress", probe_set.absence(region))
-        for region in mesh.regions
+        for region in clusters.regions
         if region not in dns_clients
     ]
     gaps += (replace(gap, parts=("egress",)) for gap in probe_set.gaps)
@@ -39,9 +39,9 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     def is_dns_client(pod: ProbePod) -> bool:
         return dns_clients[pod.region] == pod.identity
 
-    endpoints, names = _identifying_records(mesh)
+    endpoints, names = _identifying_records(clusters)
     clients = [pod for pod in sources if is_dns_client(pod) or plan.egress]
-    for pod, run in mesh.each(
+    for pod, run in clusters.each(
         clients,
         lambda pod: pod.region,
         lambda cluster, pod: run_operation(cluster, pod, build_operation(plan, names if is_dns_client(pod) else None)),
@@ -57,11 +57,11 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     return Paths(tuple(services), tuple(egress), tuple(gaps))
 
 
-def _identifying_records(mesh: Mesh) -> tuple[dict[str, IPv4Address], dict[str, str]]:
+def _identifying_records(clusters: Clusters) -> tuple[dict[str, IPv4Address], dict[str, str]]:
     """Return by region a DNS pod's IP, if known, and a name whose record identifies the responding cluster."""
-    plan, endpoints = mesh.fleet.plan, {}
+    plan, endpoints = clusters.fleet.plan, {}
     names = {region.name: region.api_service_name for region in plan.regions}
-    for region, dns in mesh.each_region(lambda each: find_cluster_dns(each, plan.region(each.region).dns_address)):
+    for region, dns in clusters.each_region(lambda each: find_cluster_dns(each, plan.region(each.region).dns_address)):
         if not isinstance(dns, ProbeError) and (address := dns.endpoint):
             endpoints[region], names[region] = address, dns.endpoint_name(address, plan.region(region).cluster_domain)
     return endpoints, names

@@ -14,7 +14,7 @@ from meshproof.model.statistics import percentile
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.runtime.agent_client import Operation, column
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 2.0
@@ -51,13 +51,13 @@ Rtts = Mapping[NodePair, Sequence[int]]
 
 
 @observer("performance", phase=Phase.LAST, cross_region=True)
-def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
+def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerformance:
     """Measure node pairs that cover every node, and compare a few of each region pair with the host network.
 
     Latency is never measured during a transfer. The sources of a region take turns with their transfers, so that they
     do not compete for bandwidth, and send only to reachable targets.
     """
-    prober, budgets = PairProber(mesh, probe_set), mesh.fleet.plan.budgets
+    prober, budgets = PairProber(clusters, probe_set), clusters.fleet.plan.budgets
     handshake_bytes = HANDSHAKES * 6 * PACKET_BYTES
     planned = prober.plan("latency", handshake_bytes)
     compared = _compared_pairs(planned)
@@ -78,7 +78,7 @@ def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     sent = len(rtts) * handshake_bytes + round(transfers.sent * OVERHEAD)
     # The region pairs do not depend on the nodes that lack a probe pod.
     gaps = [replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps]
-    absent = set(mesh.regions) - {region for region, _ in prober.nodes()}
+    absent = set(clusters.regions) - {region for region, _ in prober.nodes()}
     gaps += (Gap.of(region, "latency and throughput", probe_set.absence(region)) for region in sorted(absent))
     return PathPerformance(tuple(summaries), tuple(gaps), tuple(rtts), tuple(samples), sent)
 

@@ -12,7 +12,7 @@ from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.runtime.agent_client import run_without_control
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows
 
@@ -26,15 +26,17 @@ PROTOCOLS = {2: "kernel", 3: "boot", 4: "static", 11: "zebra", 12: "bird", 16: "
 TUNNEL_KINDS = ("vxlan", "ipip")
 
 
-def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -> Forwarding:
+def observe_kernels(clusters: Clusters, probe_set: ProbeSet, table: int | None = None) -> Forwarding:
     """Read all nodes' routes and devices. `table` selects one routing table; by default all that are in use."""
     routes: list[tuple[NodeKey, Buckets[FibRoute]]] = []
     links: list[NetworkDevice] = []
     gaps: list[Gap] = list(probe_set.gaps)
-    hosts, shared = probe_set.on_hosts(), {region: SharedTable[FibRoute]() for region in mesh.regions}
+    hosts, shared = probe_set.on_hosts(), {region: SharedTable[FibRoute]() for region in clusters.regions}
     if not hosts:
-        gaps += (Gap(region, "kernel routes", "no host network probe pod") for region in mesh.regions)
-    results = mesh.each(hosts, lambda pod: pod.region, lambda api, pod: _read_node(api, pod, shared[pod.region], table))
+        gaps += (Gap(region, "kernel routes", "no host network probe pod") for region in clusters.regions)
+    results = clusters.each(
+        hosts, lambda pod: pod.region, lambda api, pod: _read_node(api, pod, shared[pod.region], table)
+    )
     for pod, (buckets, devices) in node_results(results, gaps, "kernel routes"):
         routes.append(((pod.region, pod.node), buckets))
         links += devices

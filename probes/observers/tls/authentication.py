@@ -30,7 +30,7 @@ from meshproof.probes.observers.tls.certificates import (
     forged_credential,
 )
 from meshproof.probes.runtime.agent_client import run_operation
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 5.0
@@ -93,10 +93,10 @@ AuthProbe: TypeAlias = HandshakeProbe | LoginProbe
 
 
 def observe_authentication(
-    mesh: Mesh, probe_set: ProbeSet, members: Sequence[MemberPod], trusted: Sequence[x509.Certificate]
+    clusters: Clusters, probe_set: ProbeSet, members: Sequence[MemberPod], trusted: Sequence[x509.Certificate]
 ) -> tuple[tuple[PresentedChain, ...], tuple[Login, ...], tuple[Gap, ...]]:
     """Run all handshakes and logins from every region. Probe errors become gaps."""
-    plan, access = database_of(mesh.fleet.plan), mesh.fleet.database
+    plan, access = database_of(clusters.fleet.plan), clusters.fleet.database
     addressable = [member for member in members if member.address is not None]
     gaps = [
         Gap(member.region, f"{member.namespace}/{member.name}", "the pod has no address", PARTS)
@@ -112,10 +112,10 @@ def observe_authentication(
     sources = {pod.region: pod for pod in reversed(probe_set.clients())}
     gaps += [
         Gap.of(region, "database login probes", probe_set.absence(region), PARTS)
-        for region in mesh.regions
+        for region in clusters.regions
         if region not in sources
     ]
-    probes = {region: list(plan_auth_probes(mesh, plan, region, addressable, credentials)) for region in sources}
+    probes = {region: list(plan_auth_probes(clusters, plan, region, addressable, credentials)) for region in sources}
     if access is None:  # a rejected login proves nothing without the control login, so none is attempted
         probes = {
             region: [
@@ -132,7 +132,7 @@ def observe_authentication(
 
     presented: list[PresentedChain] = []
     logins: list[Login] = []
-    for pod, response in mesh.each(sources.values(), lambda pod: pod.region, work):
+    for pod, response in clusters.each(sources.values(), lambda pod: pod.region, work):
         if isinstance(response, ProbeError):
             gaps.append(Gap.of(pod.region, "database login probes", response, PARTS))
             continue
@@ -162,7 +162,7 @@ def load_credentials(access: DatabaseAccess, trusted: Sequence[x509.Certificate]
 
 
 def plan_auth_probes(
-    mesh: Mesh, plan: DatabasePlan, source: str, members: Sequence[MemberPod], credentials: LoginCredentials
+    clusters: Clusters, plan: DatabasePlan, source: str, members: Sequence[MemberPod], credentials: LoginCredentials
 ) -> Iterator[AuthProbe]:
     """Yield the probes to run from a region, with a control login first and last at each pod."""
     for member in members:

@@ -15,7 +15,7 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.tls.authentication import observe_authentication
 from meshproof.probes.observers.tls.certificates import describe_certificates, load_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets, read_ca_bundle
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, database_exec_rules
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -28,13 +28,13 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer("tls", needs_database=True, needs=["secrets"], rbac=_rules)
-def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
+def observe_tls(clusters: Clusters, probe_set: ProbeSet) -> Tls:
     """Read Secrets and mounted files and probe the database's ports, concurrently. Errors become gaps."""
-    plan, access = database_of(mesh.fleet.plan), mesh.fleet.database
+    plan, access = database_of(clusters.fleet.plan), clusters.fleet.database
     at = datetime.now(UTC)
     try:
         trusted = load_certificates(
-            Path(access.ca_file).read_text(encoding="ascii") if access else read_ca_bundle(mesh)
+            Path(access.ca_file).read_text(encoding="ascii") if access else read_ca_bundle(clusters)
         )
         if not trusted:
             raise ValueError("no PEM certificate")
@@ -43,7 +43,7 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
         return Tls(at, gaps=(Gap("", "the database's CA", f"{source}: {exc}"),))
     members: list[MemberPod] = []
     gaps: list[Gap] = []
-    for region, pods in mesh.observe_regions(
+    for region, pods in clusters.observe_regions(
         lambda cluster: list_members(cluster, plan), gaps, "database pods", ("files", "presented", "logins")
     ).items():
         members += pods
@@ -51,9 +51,9 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
             error = f"Service {plan.service} has no pods"
             gaps.append(Gap(region, "database pods", error, ("files", "presented", "logins")))
     with ThreadPoolExecutor(max_workers=2, thread_name_prefix="tls") as pool:
-        secrets_future = pool.submit(observe_secrets, mesh, plan, trusted)
-        files_future = pool.submit(observe_files, mesh, members)
-        presented, logins, login_gaps = observe_authentication(mesh, probe_set, members, trusted)
+        secrets_future = pool.submit(observe_secrets, clusters, plan, trusted)
+        files_future = pool.submit(observe_files, clusters, members)
+        presented, logins, login_gaps = observe_authentication(clusters, probe_set, members, trusted)
         (secrets, secret_gaps), (files, file_gaps) = secrets_future.result(), files_future.result()
     cas = tuple(describe_certificates(trusted))
     return Tls(

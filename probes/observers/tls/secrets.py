@@ -25,7 +25,7 @@ from meshproof.probes.observers.tls.certificates import (
     key_fingerprint,
     load_certificates,
 )
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 
 FILES_SCRIPT = r"""
 command -v stat > /dev/null || { echo "stat not found in the image" >&2; exit 3; }
@@ -53,9 +53,9 @@ RENEWAL_ANNOTATIONS = frozenset({"cert-manager.io/certificate-name", "certificat
 """Set by cert-manager and by the Helm chart's self-signer on the Secrets that they renew."""
 
 
-def read_ca_bundle(mesh: Mesh) -> str:
+def read_ca_bundle(clusters: Clusters) -> str:
     """Return the first region's CA bundle in PEM, from the node Secret or else from a pod. Raises ProbeError."""
-    plan, cluster = database_of(mesh.fleet.plan), mesh.cluster(mesh.regions[0])
+    plan, cluster = database_of(clusters.fleet.plan), clusters.cluster(clusters.regions[0])
     for secret in cluster.items(f"/api/v1/namespaces/{plan.namespace(cluster.region)}/secrets"):
         if secret["metadata"]["name"] == plan.node_secret and (bundle := (secret.get("data") or {}).get("ca.crt")):
             return _decode_entry(bundle)
@@ -68,12 +68,12 @@ def read_ca_bundle(mesh: Mesh) -> str:
 
 
 def observe_secrets(
-    mesh: Mesh, plan: DatabasePlan, trusted: Sequence[x509.Certificate]
+    clusters: Clusters, plan: DatabasePlan, trusted: Sequence[x509.Certificate]
 ) -> tuple[tuple[SecretEntry, ...], tuple[Gap, ...]]:
     """Read every entry of every Secret in the database's namespaces."""
     entries: list[SecretEntry] = []
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(lambda cluster: read_secrets(cluster, plan, trusted)):
+    for region, result in clusters.each_region(lambda cluster: read_secrets(cluster, plan, trusted)):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(region, f"Secrets of namespace {plan.namespace(region)}", result, ("secrets",)))
         else:
@@ -111,7 +111,7 @@ def read_secrets(
     return entries, gaps
 
 
-def observe_files(mesh: Mesh, members: Sequence[MemberPod]) -> tuple[tuple[MountedFile, ...], tuple[Gap, ...]]:
+def observe_files(clusters: Clusters, members: Sequence[MemberPod]) -> tuple[tuple[MountedFile, ...], tuple[Gap, ...]]:
     """Read the files mounted in database pods. The caller sets `is_ca_key`."""
 
     def dump_files(cluster: Cluster, member: MemberPod) -> str:
@@ -123,7 +123,7 @@ def observe_files(mesh: Mesh, members: Sequence[MemberPod]) -> tuple[tuple[Mount
 
     files: list[MountedFile] = []
     gaps: list[Gap] = []
-    for member, output in mesh.each(members, lambda member: member.region, dump_files):
+    for member, output in clusters.each(members, lambda member: member.region, dump_files):
         if isinstance(output, ProbeError):
             gaps.append(Gap.of(member.region, f"files in {member.namespace}/{member.name}", output, ("files",)))
         else:

@@ -45,7 +45,7 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_probe
 from meshproof.probes.runtime.clocks import estimate_clock_offset
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.vantage_point import connect_from_runner, list_vantage_points, run, run_agent_at, uses_ssh
 
@@ -87,16 +87,16 @@ class _NodeResult:
 
 
 @observer("underlay")
-def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
+def observe_underlay(clusters: Clusters, probe_set: ProbeSet) -> Underlay:
     """Probe from all nodes and external vantage points concurrently. Probe errors become gaps."""
-    inventory = observe_inventory(mesh, probe_set)
-    port_plan = plan_port_probes(mesh.fleet.plan, inventory)
+    inventory = observe_inventory(clusters, probe_set)
+    port_plan = plan_port_probes(clusters.fleet.plan, inventory)
     nodes = [(end.region, end.node) for end in port_plan.endpoints]
-    sample = choose_sample(nodes, mesh.fleet.full_mesh_limit, mesh.run_id)
+    sample = choose_sample(nodes, clusters.fleet.full_mesh_limit, clusters.run_id)
     with ThreadPoolExecutor(max_workers=3, thread_name_prefix="underlay") as pool:
-        inside = pool.submit(_probe_from_nodes, mesh, probe_set, port_plan, sample)
-        outside = pool.submit(_probe_public_addresses, mesh, inventory, port_plan)
-        files = pool.submit(_read_files, mesh)
+        inside = pool.submit(_probe_from_nodes, clusters, probe_set, port_plan, sample)
+        outside = pool.submit(_probe_public_addresses, clusters, inventory, port_plan)
+        files = pool.submit(_read_files, clusters)
         results = inside.result()
         external, vantages, outside_gaps = outside.result()
         persistent, ssh_probes = files.result()
@@ -104,7 +104,7 @@ def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
     return Underlay(
         traces=tuple(trace for result in results for trace in result.traces),
         port_probes=tuple(probe for result in results for probe in result.port_probes),
-        outside=(*external, *ssh_probes, *runner_api_probes(mesh, inventory)),
+        outside=(*external, *ssh_probes, *runner_api_probes(clusters, inventory)),
         vantages=vantages,
         settings=tuple(
             with_persistence(setting, persistent.get((setting.region, setting.node)))
@@ -122,7 +122,7 @@ def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
 
 
 def _probe_from_nodes(
-    mesh: Mesh, probe_set: ProbeSet, port_plan: PortPlan, sample: NodeSample | None
+    clusters: Clusters, probe_set: ProbeSet, port_plan: PortPlan, sample: NodeSample | None
 ) -> list[_NodeResult]:
     """Run the agent on every node. Without a host-network pod, only the clock is measured."""
     hosts = probe_set.on_hosts()
@@ -132,13 +132,13 @@ def _probe_from_nodes(
     specs_by_node: defaultdict[tuple[str, str], list[PortProbeSpec]] = defaultdict(list)
     for spec in port_plan.probe_specs(sample):
         specs_by_node[spec.source.region, spec.source.node].append(spec)
-    traced = remote_targets(port_plan.endpoints, sample or NodeSample(mesh.run_id, MAX_TRACE_TARGETS))
+    traced = remote_targets(port_plan.endpoints, sample or NodeSample(clusters.run_id, MAX_TRACE_TARGETS))
 
     def probe_node(cluster: Cluster, pod: ProbePod) -> _NodeResult:
         specs = specs_by_node.get((pod.region, pod.node), []) if pod.on_host else []
         targets = traced.get((pod.region, pod.node), []) if pod.on_host else []
         agent_run = run_probe(
-            cluster, pod, _operations(specs, targets, mesh.fleet.plan.budgets.clock_offset), within=AGENT_TIMEOUT
+            cluster, pod, _operations(specs, targets, clusters.fleet.plan.budgets.clock_offset), within=AGENT_TIMEOUT
         )
         return read_run(pod, agent_run, specs, targets)
 
@@ -146,7 +146,7 @@ def _probe_from_nodes(
         _NodeResult(gaps=(Gap.of_node(pod.region, pod.node, "the underlay", result),))
         if isinstance(result, ProbeError)
         else result
-        for pod, result in mesh.each(pods, lambda pod: pod.region, probe_node)
+        for pod, result in clusters.each(pods, lambda pod: pod.region, probe_node)
     ]
 
 
@@ -257,9 +257,13 @@ def read_clock(pod: ProbePod, rounds: Sequence[Sequence[float]]) -> ClockOffset:
 NodeFiles = dict[tuple[str, str], dict[str, str]]
 
 
-def _read_files(mesh: Mesh) -> tuple[NodeFiles, tuple[ExternalPortProbe, ...]]:
+def _read_files(clusters: Clusters) -> tuple[NodeFiles, tuple[ExternalPortProbe, ...]]:
     """Read each node's boot-time settings. Every SSH login also counts as an administrator's port probe."""
-    nodes = [vantage for vantage in list_vantage_points(mesh.fleet, VantageKind.NODE) if vantage.region in mesh.regions]
+    nodes = [
+        vantage
+        for vantage in list_vantage_points(clusters.fleet, VantageKind.NODE)
+        if vantage.region in clusters.regions
+    ]
     settings: NodeFiles = {}
     ssh_probes: list[ExternalPortProbe] = []
 
@@ -267,7 +271,7 @@ def _read_files(mesh: Mesh) -> tuple[NodeFiles, tuple[ExternalPortProbe, ...]]:
         completed = run(vantage, ["sh", "-c", SCRIPT], within=SETTINGS_TIMEOUT)
         return parse_persistence(completed.stdout.decode("utf-8", "replace"))
 
-    for vantage, files in mesh.each(nodes, lambda vantage: vantage.region, read):
+    for vantage, files in clusters.each(nodes, lambda vantage: vantage.region, read):
         if not isinstance(files, ProbeError):
             settings[vantage.region, vantage.name] = files
         if uses_ssh(vantage):
@@ -294,12 +298,12 @@ def ssh_login_as_probe(vantage: VantagePoint, error: ProbeError | None) -> Exter
 ExternalResult = tuple[tuple[ExternalPortProbe, ...], tuple[VantageKind, ...], tuple[Gap, ...]]
 
 
-def runner_api_probes(mesh: Mesh, inventory: Inventory) -> Iterable[ExternalPortProbe]:
+def runner_api_probes(clusters: Clusters, inventory: Inventory) -> Iterable[ExternalPortProbe]:
     """Count successful API requests as port probes if the runner is the administrator's host."""
-    if not any(not vantage.command for vantage in list_vantage_points(mesh.fleet, VantageKind.ADMIN)):
+    if not any(not vantage.command for vantage in list_vantage_points(clusters.fleet, VantageKind.ADMIN)):
         return
-    for region in mesh.regions:
-        url = urlsplit(mesh.cluster(region).server)
+    for region in clusters.regions:
+        url = urlsplit(clusters.cluster(region).server)
         if url.hostname and not any(gap.region == region for gap in inventory.gaps):
             role, port = PortRole.API_SERVER, url.port or 443
             kind, protocol, opened = VantageKind.ADMIN, ProbeProtocol.TCP, ProbeOutcome.OPEN
@@ -317,14 +321,14 @@ def public_nodes(networks: CloudNetworks, nodes: Iterable[Node]) -> list[Instanc
     return [instance for instance in instances if instance.public_address is not None]
 
 
-def _probe_public_addresses(mesh: Mesh, inventory: Inventory, port_plan: PortPlan) -> ExternalResult:
+def _probe_public_addresses(clusters: Clusters, inventory: Inventory, port_plan: PortPlan) -> ExternalResult:
     sources = [
-        *list_vantage_points(mesh.fleet, VantageKind.ADMIN)[:1],
-        *list_vantage_points(mesh.fleet, VantageKind.INTERNET)[:1],
+        *list_vantage_points(clusters.fleet, VantageKind.ADMIN)[:1],
+        *list_vantage_points(clusters.fleet, VantageKind.INTERNET)[:1],
     ]
     if not sources:
         return (), (), ()
-    networks = mesh.networks()
+    networks = clusters.networks()
     public = public_nodes(networks, inventory.nodes)
     gaps = [replace(gap, parts=("vantages",)) for gap in networks.gaps]
     port_probes: list[ExternalPortProbe] = []

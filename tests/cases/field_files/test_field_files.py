@@ -40,7 +40,7 @@ from meshproof.probes.observers.formation.discovery import discover_databases
 from meshproof.probes.observers.formation.workloads import observe_database_workloads
 from meshproof.probes.observers.tls.certificates import describe_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from tests.cases.field_files.fake_cluster import FakeCluster, merged
 from tests.cases.harness import judge, plan_of, read_case
 from tests.unit.probes.certificate_authority import CertificateAuthority
@@ -88,7 +88,7 @@ def corefile(case, _):
 def fake_mesh(case):
     plan = plan_of(yaml.safe_dump(case["environment"]))
     clusters = [FakeCluster(case, plan, index, CA) for index in range(len(plan.regions))]
-    mesh = Mesh(SimpleNamespace(plan=plan, clusters=clusters), "cases")
+    mesh = Clusters(SimpleNamespace(plan=plan, clusters=clusters), "cases")
     mesh.cluster = {each.region: each for each in clusters}.__getitem__
     return plan, mesh, clusters
 

@@ -15,7 +15,7 @@ from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import Enforcement
 from meshproof.model.plan import Cni, PolicyRole
 from meshproof.probes.observers.policy.objects import read_policies
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import judge, read_case
@@ -51,7 +51,7 @@ def observe(case):
     roles = tuple(replace(each, namespaces=tuple(each.namespaces)) for each in roles)
     plan = vary(plan, cni=Cni(case.get("cni", plan.cni)), policy=replace(plan.policy, all_roles=roles))
     clusters = {each.name: RecordedApi(recorded, each.name, case) for each in plan.regions}
-    mesh = Mesh(SimpleNamespace(plan=plan, clusters=list(clusters.values())), "cases")
+    mesh = Clusters(SimpleNamespace(plan=plan, clusters=list(clusters.values())), "cases")
     mesh.cluster = clusters.__getitem__
     read = read_policies(mesh)
     remotes = recorded.remotes if plan.cni is Cni.CILIUM_CLUSTERMESH else read.remotes

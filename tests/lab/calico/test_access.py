@@ -208,7 +208,7 @@ def test_kubeconfig_is_private_and_expires(install, capsys):
 def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
     file = str(install(tier, scope={"exclude": ["database.access"]}))
     doctor = meshproof("doctor", file, "--json")
-    run = meshproof("run", file, "-n", "0", "--policy-sweep", "none", "--reports", str(tmp_path))
+    run = meshproof("run", file, "-n", "0", "--port-scan", "none", "--reports", str(tmp_path))
 
     assert doctor.returncode == 0, doctor.stdout + doctor.stderr
     assert run.returncode == 0, run.stdout + run.stderr

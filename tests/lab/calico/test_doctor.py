@@ -44,7 +44,7 @@ def revoked(lab, name):
 def test_prediction_agrees_with_a_run(lab, attached, meshproof, tmp_path, capsys):
     file = attached(labels={"team": "network"}, pull_secret="registry")
     main(["doctor", file, "--json"])
-    meshproof("run", file, "-n", "0", "--policy-sweep", "none", "--reports", str(tmp_path))
+    meshproof("run", file, "-n", "0", "--port-scan", "none", "--reports", str(tmp_path))
     predicted = {row["id"]: row for row in json.loads(capsys.readouterr().out)["requirements"]}
     assert "--allow-disruption" in predicted["NET-POL-022"]["reason"]
     expected, actual = {}, {}

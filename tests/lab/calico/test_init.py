@@ -47,7 +47,7 @@ def test_run_reports_policy_hole_that_predates_the_draft(lab, meshproof, tmp_pat
         admin.create(POLICIES, cluster_object("GlobalNetworkPolicy", "debug-port", spec))
         try:
             assert init(lab, path, "--force") == 0
-            selection = ("--requirement=NET-POL-011", "--requirement=NET-ADDR-006", "--policy-sweep=none")
+            selection = ("--requirement=NET-POL-011", "--requirement=NET-ADDR-006", "--port-scan=none")
             run = meshproof("run", str(path), "-n", "0", f"--reports={tmp_path / 'reports'}", *selection)
         finally:
             admin.delete(f"{POLICIES}/debug-port")

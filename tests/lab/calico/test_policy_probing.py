@@ -9,13 +9,13 @@ from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.policy.bypass import CLOSED_NODE_PORTS
 from meshproof.probes.observers.policy.removal import observe_removal
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 
 
 @pytest.fixture(scope="module")
 def deployed(fleet):
     """The mesh and its deployed probe pods."""
-    mesh = Mesh(fleet, "policy")
+    mesh = Clusters(fleet, "policy")
     preflight.check(mesh)
     probe_set = deploy.deploy(mesh)
     yield mesh, probe_set

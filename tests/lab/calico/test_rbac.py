@@ -11,7 +11,7 @@ from meshproof.lab.topology import aws_calico
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes import preflight
 from meshproof.probes.preflight import MissingPermissions
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, OTHER_POLICIES
 
 REGION = "us-east-1"
@@ -31,7 +31,7 @@ ROLES = preflight.roles(replace(FLEET, outage_timer=True), REGION)
 def verifier(fleet):
     """One region of the shared lab, accessed as the verifier."""
     capabilities = fleet.capabilities | {Capability.DATABASE}
-    mesh = Mesh(replace(fleet, clusters=(fleet.cluster(REGION),), capabilities=capabilities), "rbac")
+    mesh = Clusters(replace(fleet, clusters=(fleet.cluster(REGION),), capabilities=capabilities), "rbac")
     yield mesh
     mesh.close()
 

@@ -9,7 +9,7 @@ from tenacity import retry, stop_after_delay, wait_fixed
 
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 
 EAST, WEST = "us-east-1", "us-east-2"
 API = "kubernetes.default.svc.cluster.local"
@@ -19,7 +19,7 @@ RELAYS = "import glob;print(sum(open(p).read().endswith('\\x00300\\x00') for p i
 
 @pytest.fixture(scope="module")
 def mesh(fleet):
-    mesh = Mesh(fleet, "tunnels")
+    mesh = Clusters(fleet, "tunnels")
     yield mesh
     mesh.close()
 

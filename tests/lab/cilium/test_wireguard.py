@@ -13,7 +13,7 @@ from meshproof.model.plan import Encryption
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.observer import observe
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.vantage_point import list_vantage_points
 from meshproof.suites.mtu.test_encapsulation import test_no_cleartext_between_clusters
 from tests.topologies import vary
@@ -29,7 +29,7 @@ def shell(control):
 
 @pytest.fixture
 def mesh(fleet):
-    with closing(Mesh(replace(fleet, plan=vary(fleet.plan, encryption=Encryption.WIREGUARD)), "wireguard")) as mesh:
+    with closing(Clusters(replace(fleet, plan=vary(fleet.plan, encryption=Encryption.WIREGUARD)), "wireguard")) as mesh:
         yield mesh
 
 

@@ -21,7 +21,7 @@ from meshproof.probes.observers import flows as observer
 from meshproof.probes.observers.policy.flows import PROTOCOLS, TrialBatch
 from meshproof.probes.observers.policy.objects import _read_endpoints
 from meshproof.probes.preflight import roles
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.flows import test_flows as checks
 from tests.topologies import aws_calico
@@ -32,7 +32,7 @@ ROLES = PolicyPlan((PolicyRole("web", "app=web"), PolicyRole("api", "app=api")))
 SERVICE = "service/shop/api"
 
 
-class Network(Mesh):
+class Network(Clusters):
     """In every region, shop/web runs on node 1, and shop/api on node 2 behind a Service. There is no database.
 
     Attributes:

@@ -74,7 +74,7 @@ def test_another_version_keeps_the_checksums_valid(run, monkeypatch, capsys):
     monkeypatch.setitem(RENDERERS, "summary.md", lambda _: "another layout")
     monkeypatch.setitem(RENDERERS, "new.md", lambda _: "another report")
     assert main(["report", str(run), "--no-allure"]) == 1
-    assert main(["verify", str(run)]) == 0
+    assert main(["verify-report", str(run)]) == 0
     (run / "summary.md").write_text("PASSED")
     assert main(["report", str(run), "--no-allure"]) == 4
     assert "renders it differently" in capsys.readouterr().err

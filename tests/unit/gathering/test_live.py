@@ -20,7 +20,7 @@ from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.probes import preflight
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
@@ -82,7 +82,7 @@ def calls(monkeypatch) -> list[str]:
     monkeypatch.setattr(deploy, "create_probe_pods", stub("place", deployed))
     monkeypatch.setattr(deploy, "wait_ready", stub("listening", deployed))
     monkeypatch.setattr(deploy, "remove", stub("remove"))
-    monkeypatch.setattr(Mesh, "each_region", lambda *_: [])
+    monkeypatch.setattr(Clusters, "each_region", lambda *_: [])
     return calls
 
 
@@ -118,7 +118,7 @@ def test_passes_required_capabilities_to_provider(run, calls):
 
 
 def test_records_retry_count(run, calls, monkeypatch):
-    monkeypatch.setattr(Mesh, "retries", 3)
+    monkeypatch.setattr(Clusters, "retries", 3)
     live = source(calls)
     live.open(run, NoProgress())
     live.close(run)

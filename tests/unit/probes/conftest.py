@@ -17,7 +17,7 @@ from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.probes.runtime.agent_client import run_agent
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from tests.topologies import aws_calico
 
 WITHIN = timedelta(seconds=10)
@@ -297,7 +297,7 @@ def running(address):
     }
 
 
-class RecordedMesh(Mesh):
+class RecordedMesh(Clusters):
     """A mesh of recorded clusters."""
 
     def __init__(self, fleet, *clusters):

@@ -19,7 +19,7 @@ from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.probes.agent.digests import reduce_rows
 from meshproof.probes.observers.observer import observe
 from meshproof.probes.runtime.agent_client import RESULT_MARK, agent_program
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.tables import LINE_BREAK
 from meshproof.storage.facts import facts_file, write_facts
@@ -43,7 +43,7 @@ ROWS = {
 """By table, the row that a node has for each other node, as the pod prepares it."""
 
 
-class ReplayedMesh(Mesh):
+class ReplayedMesh(Clusters):
     """Nodes in three zones, each without rows for itself and with a route of its own. `cost` counts what is sent."""
 
     def __init__(self, profile, count, round_trip=0.0):

@@ -20,10 +20,10 @@ def trial(name, profile=AWS, requirement="POD-1", **fields):
 def test_reports_totals_and_coverage_per_profile(tmp_path):
     baseline = {AWS: {"x::test_pings": "POD-1", "x::test_data": "POD-3"}, AZURE: {"x::test_pings": "POD-1"}}
     record = ProofRecord(tmp_path, [(AWS, "a"), (AZURE, "b"), (AZURE, "c"), (AZURE, "d")], baseline=baseline)
-    record.add(trial("a", killed=True, red={"x::test_pings": "POD-1", "x::test_else": "POD-5"}, layer_named="policy"))
+    record.add(trial("a", detected=True, red={"x::test_pings": "POD-1", "x::test_else": "POD-5"}, layer_named="policy"))
     record.add(trial("b", AZURE, unexpected=["POD-4"]))
     data = json.loads((tmp_path / "proof.json").read_text())
-    assert (data["kill_rate"], data["false_alarms"], data["layers_right"]) == (0.25, 1, 0.25)
+    assert (data["detection_rate"], data["false_alarms"], data["layers_right"]) == (0.25, 1, 0.25)
     assert data["uncovered"] == {AWS: ["POD-3"], AZURE: ["POD-1"]}
     assert data["never_red"] == ["x::test_data"]
     page = (tmp_path / "proof.md").read_text()
@@ -35,22 +35,22 @@ def test_reports_totals_and_coverage_per_profile(tmp_path):
 
 
 def test_trial_pass_conditions():
-    assert trial("a", killed=True).passed
+    assert trial("a", detected=True).passed
     assert not trial("a").passed
-    assert not trial("a", killed=True, unexpected=["POD-4"]).passed
-    assert not trial("a", killed=True, error="the lab did not heal").passed
+    assert not trial("a", detected=True, unexpected=["POD-4"]).passed
+    assert not trial("a", detected=True, error="the lab did not heal").passed
 
 
 def test_resume_keeps_passed_trials_of_the_same_scope_and_earlier_attempts(tmp_path):
     selected = [(AWS, name) for name in "abcd"]
     interrupted, record = ProofRecord(tmp_path, selected), ProofRecord(tmp_path, selected)
     interrupted.resume(narrow=False)
-    for each in (trial("a", killed=True), trial("b", error="no healing"), trial("c", killed=True, narrow=True)):
+    for each in (trial("a", detected=True), trial("b", error="no healing"), trial("c", detected=True, narrow=True)):
         interrupted.add(each)
     record.resume(narrow=False)
     assert record.pending == selected[1:]
-    record.add(trial("b", killed=True))
-    assert f"- b ({AWS}): SURVIVED, no healing; then killed" in (tmp_path / "proof.md").read_text()
+    record.add(trial("b", detected=True))
+    assert f"- b ({AWS}): MISSED, no healing; then detected" in (tmp_path / "proof.md").read_text()
 
 
 def test_rejects_malformed_results(tmp_path):
@@ -80,7 +80,7 @@ def test_replaces_a_damaged_lab_and_skips_an_unhealthy_kind(tmp_path, monkeypatc
         def run_trial(self, fault):
             events.append(fault.name)
             self.reusable = fault.name != "b"
-            return trial(fault.name, killed=True)
+            return trial(fault.name, detected=True)
 
     monkeypatch.setattr(prove, "temporary_lab", temporary_lab)
     monkeypatch.setattr(prove, "TrialLab", Lab)

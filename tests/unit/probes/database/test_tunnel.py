@@ -14,7 +14,7 @@ from aiohttp import WSMsgType
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.topologies import aws_calico
 
@@ -75,7 +75,7 @@ def tunnels(api, tmp_path):
         handles = (api.handle(tmp_path, EAST),)
         fleet = Fleet(plan, "test", handles, frozenset(Capability), database=access)
         probes = tuple(ProbePod(EAST, "node", "meshproof", name, on_host=False) for name in pods)
-        resources.append(Tunnels(mesh := Mesh(fleet, "run"), ProbeSet("run", "meshproof", "", probes)))
+        resources.append(Tunnels(mesh := Clusters(fleet, "run"), ProbeSet("run", "meshproof", "", probes)))
         resources.append(SimpleNamespace(close=mesh.close))
         return resources[-2]
 

@@ -29,7 +29,7 @@ CHANGED = [*ROWS[:7], *ROWS[8:], ROWS[30], "10.0.2", "  first", "last"]
 def reduce_small_tables(monkeypatch):
     """Also read one node at a time, so that all but the first two are offered digests."""
     monkeypatch.setattr("meshproof.probes.runtime.tables.MAX_PLAIN_BYTES", 0)
-    monkeypatch.setattr("meshproof.probes.runtime.mesh.MAX_CONCURRENT_EXECS", 1)
+    monkeypatch.setattr("meshproof.probes.runtime.clusters.MAX_CONCURRENT_EXECS", 1)
 
 
 @pytest.fixture

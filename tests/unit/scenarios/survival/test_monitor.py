@@ -15,7 +15,7 @@ import pytest
 from meshproof.kube.errors import ProbeError
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor, WatchParser
 from tests.unit.scenarios.survival.model import PLAN, REGIONS
@@ -49,7 +49,7 @@ class FakeCluster:
 
 def test_collects_logs_of_database_and_dependencies():
     handles = tuple(ClusterHandle(region, "", region) for region in REGIONS)
-    with closing(Mesh(Fleet(PLAN, "double", handles, frozenset()), "run")) as mesh:
+    with closing(Clusters(Fleet(PLAN, "double", handles, frozenset()), "run")) as mesh:
         mesh.cluster = FakeCluster
         results = ProbeMonitor(mesh, ProbeSet("run", "meshproof", "never", ()), None).logs()
     assert {pod: str(text) for pod, text in results.items()} == {

@@ -2,7 +2,7 @@
 
 import resource
 
-from meshproof.probes.runtime.mesh import Mesh
+from meshproof.probes.runtime.clusters import Clusters
 from tests.fixtures.double import fleet_of
 
 
@@ -10,7 +10,7 @@ def test_open_file_limit_allows_a_stream_for_each_of_3000_pods():
     before = _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(1024, hard), hard))
     try:
-        Mesh(fleet_of(), "run")
+        Clusters(fleet_of(), "run")
         assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] >= min(4096, hard)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, before)

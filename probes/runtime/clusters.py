@@ -33,11 +33,11 @@ def region_pool() -> ThreadPoolExecutor:
     return ThreadPoolExecutor(max_workers=MAX_CONCURRENT_EXECS, thread_name_prefix="probes")
 
 
-class Mesh:
+class Clusters:
     """One process's clients for the clusters of a fleet. Connections are opened lazily.
 
     Attributes:
-        run_id: the run that owns the objects created through this mesh.
+        run_id: the run that owns the objects created through these clients.
         networks: fetches the cloud's VPC facts on demand.
         policies: returns the family `policies` if the run has gathered it already.
         port_scan_width: the extent of the port scan between database pods: "none", "sample" or "all".
@@ -57,7 +57,7 @@ class Mesh:
         self.run_id = run_id
         self.networks = networks
         self.policies: Callable[[], Policies | None] = lambda: None
-        self._clusters: dict[str, Cluster] = {}
+        self._clients: dict[str, Cluster] = {}
         self._lock = threading.Lock()
 
     @property
@@ -68,7 +68,7 @@ class Mesh:
     @property
     def retries(self) -> int:
         """The number of retried requests and execs in all clusters."""
-        return sum(cluster.policy.retries for cluster in self._clusters.values())
+        return sum(cluster.policy.retries for cluster in self._clients.values())
 
     def cluster(self, region: str) -> Cluster:
         """Return the client for a region.
@@ -78,10 +78,10 @@ class Mesh:
             KubeconfigError: its kubeconfig cannot be used.
         """
         with self._lock:
-            if region not in self._clusters:
-                self._clusters[region] = Cluster(self.fleet.cluster(region))
-                self._clusters[region].policy.deadline = self.deadline
-            return self._clusters[region]
+            if region not in self._clients:
+                self._clients[region] = Cluster(self.fleet.cluster(region))
+                self._clients[region].policy.deadline = self.deadline
+            return self._clients[region]
 
     def each(
         self, items: Iterable[T], region: Callable[[T], str], task: Callable[[Cluster, T], R]
@@ -119,7 +119,7 @@ class Mesh:
         return {region: each for region, each in results if not isinstance(each, ProbeError)}
 
     def cancel(self) -> None:
-        """Abort the observers that use this mesh; see `Cluster.cancel`."""
+        """Abort the observers that use these clients; see `Cluster.cancel`."""
         self.cancelled = True
         for region in self.regions:
             with suppress(ProbeError):
@@ -127,6 +127,6 @@ class Mesh:
 
     def close(self) -> None:
         """Close all connections."""
-        for cluster in self._clusters.values():
+        for cluster in self._clients.values():
             cluster.close()
-        self._clusters.clear()
+        self._clients.clear()
