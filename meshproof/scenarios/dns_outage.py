@@ -20,6 +20,7 @@ from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.provision.outages.pods import require_recreation
 from meshproof.provision.outages.replicas import deployment_scaled_to_zero
 from meshproof.scenarios.pod_churn import Condition
 
@@ -89,12 +90,15 @@ class DnsOutage:
 
         Raises:
             ProbeError: the pod does not exist, an API request failed, or the replacement timed out.
+            OutageError: the pod might not return unchanged and with its data, so it was not deleted.
         """
         before = self._members(region)
         name, old = self._last_record(region, before)
         if old is None:
             raise PodGone(f"{region}: no pod with an address has the name {name}")
-        self._clusters.cluster(region).delete(_POD_PATH.format(**before[-1]["metadata"]), grace_seconds=1)
+        cluster = self._clusters.cluster(region)
+        require_recreation(cluster, database_of(self._clusters.fleet.plan), before[-1:])
+        cluster.delete(_POD_PATH.format(**before[-1]["metadata"]), grace_seconds=1)
         known = {pod["metadata"]["uid"] for pod in before}
 
         def replacements() -> list[KubeObject]:  # an operator may choose a new name

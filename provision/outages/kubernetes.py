@@ -5,6 +5,7 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.survival.impact import SINGLE_POD_MODES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of
 from meshproof.model.facts.outage import PodTermination
@@ -61,6 +62,14 @@ class KubernetesOutages:
             OutageMode.ROUTING: lambda request: OutageSteps((), partial(self._routing, request)),
         }
 
+    def check_targets(self, request: OutageRequest) -> None:
+        """Raise the OutageError with which the outage would be refused because of its database pods. Read-only."""
+        for region in request.regions:
+            if request.mode is OutageMode.PODS:
+                self._controllers(region)
+            elif request.mode in SINGLE_POD_MODES:
+                self._first_pod(region)
+
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
         """Pause any operator, kill all database pods, and scale their StatefulSets to zero or delete them."""
         rollbacks = tuple(
@@ -112,7 +121,7 @@ class KubernetesOutages:
 
     def _first_pods(self, request: OutageRequest, *, killed: bool) -> tuple[PodTermination, ...]:
         """Delete each region's first database pod, after a SIGKILL if `killed`."""
-        targets = [self._pods(region, limit=1) for region in request.regions]
+        targets = [self._first_pod(region) for region in request.regions]
         if killed:
             kill_all(targets)
         for pods in targets:
@@ -128,8 +137,11 @@ class KubernetesOutages:
         wait_for_termination(targets)
         return ()
 
-    def _pods(self, region: str, limit: int | None = None) -> TargetPods:
-        return find_database_pods(self._fleet.cluster(region), self._plan, limit)
+    def _pods(self, region: str) -> TargetPods:
+        return find_database_pods(self._fleet.cluster(region), self._plan, scale_down=True)
+
+    def _first_pod(self, region: str) -> TargetPods:
+        return find_database_pods(self._fleet.cluster(region), self._plan, limit=1)
 
 
 def routing_pods(fleet: Fleet, region: str) -> TargetPods:

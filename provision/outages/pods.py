@@ -13,10 +13,11 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from http import HTTPStatus
 
-from meshproof.kube.cluster import KubeObject
-from meshproof.kube.database import controller_of, database_container, has_ephemeral_store, select_database_pods
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import database_container, select_database_pods
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.exec import ExecStream, deadline_in
+from meshproof.kube.recreation import deletion_risks
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import DatabasePlan
@@ -87,27 +88,43 @@ def find_targets(
     return TargetPods(handle, namespace, selector, targets, version, time.monotonic())
 
 
-def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int | None = None) -> TargetPods:
+def find_database_pods(
+    handle: ClusterHandle, database: DatabasePlan, limit: int | None = None, *, scale_down: bool = False
+) -> TargetPods:
     """Return a region's database pods, or the first `limit` by name.
 
     Raises:
-        OutageError: there is none, one has no controller or an ephemeral store, or an API request failed.
+        OutageError: there is none, `require_recreation` refuses, or an API request failed.
     """
     namespace = database.namespace(handle.region)
     with connected(handle, OutageError) as api:
         pods, version = list_pods(api, namespace, "")
         members = select_database_pods(api, database, pods)
-    targets = tuple(sorted(members, key=lambda pod: pod["metadata"]["name"])[:limit])
-    where = f"{handle.region}: {namespace}"
+        targets = tuple(sorted(members, key=lambda pod: pod["metadata"]["name"])[:limit])
+        require_recreation(api, database, targets, scale_down=scale_down)
     if not targets:
+        where = f"{handle.region}: {namespace}"
         raise OutageError("no matching pod", where=where, expected=f"pods of Service {database.service}")
-    if orphans := [pod["metadata"]["name"] for pod in targets if not controller_of(pod)[0]]:
-        what = "database pods without a controller would not be recreated; none was deleted"
-        raise OutageError(what, where=where, expected="a controller in ownerReferences", observed=", ".join(orphans))
-    if ephemeral := [pod["metadata"]["name"] for pod in targets if has_ephemeral_store(pod, database)]:
-        what = "database pods with an ephemeral store would lose their data; none was deleted"
-        raise OutageError(what, where=where, expected="persistent volumes", observed=", ".join(ephemeral))
     return TargetPods(handle, namespace, "", targets, version, time.monotonic(), database)
+
+
+def require_recreation(
+    api: Cluster, database: DatabasePlan, pods: Iterable[KubeObject], *, scale_down: bool = False
+) -> None:
+    """Refuse to go on unless the pods would be recreated unchanged and with their data. See `deletion_risks`.
+
+    Raises:
+        OutageError: they might not.
+        ApiError: that is unknown.
+    """
+    if risks := deletion_risks(api, database, pods, scale_down=scale_down):
+        raise OutageError(
+            f"{risks[0].consequence}; none was deleted",
+            where=f"{api.region}: {database.namespace(api.region)}",
+            expected="pods that are recreated unchanged and with their data",
+            observed="; ".join(risk.observed for risk in risks),
+            remedy="; ".join(dict.fromkeys(risk.remedy for risk in risks)),
+        )
 
 
 def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:

@@ -5,6 +5,7 @@ from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
 from secrets import token_hex
+from textwrap import indent
 
 import click
 
@@ -24,7 +25,8 @@ from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
-from meshproof.provision.outages import PARTITION_MODES
+from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest
+from meshproof.provision.outages.kubernetes import KubernetesOutages
 from meshproof.provision.provider import allow_disruption
 from meshproof.reporting.html.outages import TITLES
 from meshproof.scenarios.survival.experiments import Experiment, FaultDurations, OutageSelection, TargetRegions
@@ -70,6 +72,12 @@ def plan(
         impacts = {regions: predict_impact(fleet.plan, database, each.mode, regions) for regions in candidates}
         refused |= any(missing_acceptance(impact, accept_quorum_loss) for impact in impacts.values())
         lines += ["", f"{number}. {each.name}", *describe(fleet, database, each, impacts, accept_quorum_loss)]
+        for regions in impacts:
+            try:
+                KubernetesOutages(fleet).check_targets(OutageRequest(each.mode, regions))
+            except OutageError as error:
+                refused = True
+                lines.append(indent(f"REFUSED:   {error}", "   "))
     lines += [
         "",
         "The primary region is the one that leads the temporary test database when an outage starts.",

@@ -220,11 +220,13 @@ def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
 
 @pytest.mark.slow
 @pytest.mark.changes_lab
-@pytest.mark.timeout(900)  # an installation, a whole run and an outage
-def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
+@pytest.mark.timeout(900)  # an installation, two whole runs and an outage
+def test_commands_of_the_readme(lab, fleet, admins, tmp_path):
     """They run in a copy of the repository, with a new virtual environment and the administrator's kubeconfig."""
-    script = re.search(r"^```sh\n(pip install \.\n.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)[1]
-    assert len(script.splitlines()) == 5
+    section = (ROOT / "README.md").read_text().split("\n## Verify your own clusters\n")[1].split("\n## ")[0]
+    first_run, region_kill = re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
+    assert len(first_run.splitlines()) == 5
+    assert "disruption" not in first_run
     ignored = shutil.ignore_patterns(".*", "tests", "reports", "site", "__pycache__")
     clone = shutil.copytree(ROOT, tmp_path / "clone", symlinks=True, ignore=ignored)
     (clone / "certs").mkdir()
@@ -244,24 +246,35 @@ def test_five_commands_of_the_readme(lab, fleet, admins, tmp_path):
         "PYTHONPATH": "",
         "MESHPROOF_HOME": str(tmp_path / "state"),
     }
-    started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    try:
+    report = Path(clone, "reports/latest")
+
+    def verdicts_of(script):
         run = subprocess.run(["sh", "-exc", script], cwd=clone, env=variables, capture_output=True, text=True)
+        assert run.returncode == 0, run.stdout + run.stderr
+        users = {each["user"] for each in json.loads((report / "fleet.json").read_text())["identities"]}
+        assert users == {"system:serviceaccount:meshproof:verifier"}
+        rows = json.loads((report / "compliance.json").read_text())["requirements"]
+        return {row["id"]: row["verdict"] for row in rows}
+
+    def database_containers():
+        pods = (cluster.get(f"/api/v1/namespaces/{region}/pods/cockroachdb-0") for region, cluster in admins.items())
+        return [pod["status"]["containerStatuses"][0]["containerID"] for pod in pods]
+
+    started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    before = database_containers()
+    try:
+        verdicts = verdicts_of(first_run)
+        assert (verdicts["DB-FORM-001"], verdicts["DB-SURV-001"]) == ("met", "not-tested")
+        assert database_containers() == before
+        verdicts = verdicts_of(region_kill)
     finally:
         for region, cluster in admins.items():  # the commands have replaced the lab's own roles
             rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
 
-    assert run.returncode == 0, run.stdout + run.stderr
     for region in (EAST, "us-east-2"):
         log = admins[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
         assert "demoting self" not in log, "the probes caused a failover"
-    report = Path(clone, "reports/latest")
-    verdicts = {
-        row["id"]: row["verdict"] for row in json.loads((report / "compliance.json").read_text())["requirements"]
-    }
     assert {verdicts[each] for each in ("NET-ROUTE-008", "DB-FORM-001", "DB-SURV-001")} == {"met"}
-    users = {each["user"] for each in json.loads((report / "fleet.json").read_text())["identities"]}
-    assert users == {"system:serviceaccount:meshproof:verifier"}
 
 
 @pytest.mark.slow

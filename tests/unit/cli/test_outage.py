@@ -30,6 +30,7 @@ def plan(monkeypatch, capsys):
     monkeypatch.setattr(outage, "load_environment", str)
     monkeypatch.setattr(outage, "connect_existing", lambda _environment: FLEET)
     monkeypatch.setattr(outage, "read_placement", lambda _fleet: placement)
+    monkeypatch.setattr(outage.KubernetesOutages, "check_targets", lambda *_: None)
     return lambda *options: (main(["outage", "plan", "prod.yaml", *options]), "".join(capsys.readouterr()))
 
 
@@ -61,6 +62,16 @@ def test_lists_order_duration_impact_and_rollback(plan):
 def test_takes_the_options_of_a_run(plan, options, code, text):
     exit_code, output = plan(*options)
     assert (exit_code, text in output) == (code, True), output
+
+
+def test_refuses_what_a_run_would_refuse_because_of_the_pods(plan, monkeypatch):
+    def refuse(_self, request):
+        raise outage.OutageError("database pods would lose their data", where=request.regions[0])
+
+    monkeypatch.setattr(outage.KubernetesOutages, "check_targets", refuse)
+    code, text = plan("--outage", f"pods-{WEST}")
+    assert code == 1
+    assert f"REFUSED:   {WEST}: database pods would lose their data" in text
 
 
 @pytest.mark.parametrize("query", ["DELETE FROM orders", "SELECT 1; COMMIT; DELETE FROM orders"])

@@ -57,14 +57,24 @@ class FakeApi:
         self.replicas, self.log, self.without_shell, self.spec = 3, [], "", {}
         self.operators, self.pod_owner, self.stateful_set_owner = 1, "StatefulSet", ""
         self.kill_result, self.after_kill = ExecResult(137, b"", b"sh: kill: No such process"), {}
+        self.claim = {"metadata": {"name": "data"}}
+        self.stateful_set = {
+            "metadata": {"name": "cockroachdb", "generation": 2},
+            "spec": {"replicas": 3},
+            "status": {"observedGeneration": 2, "currentRevision": "a", "updateRevision": "b"},
+        }
 
     def pod(self, name):
         metadata = {"name": name, "namespace": self.namespace, "uid": name, **owned_by(self.pod_owner)}
+        metadata["labels"] = {"controller-revision-hash": "b"}
         return {"metadata": metadata, "spec": {"containers": [{"name": "sidecar"}, {"name": "db"}], **self.spec}}
 
     def get(self, path, **parameters):
         if path.endswith("/statefulsets"):
-            return {"items": [{"metadata": {"name": "cockroachdb", **owned_by(self.stateful_set_owner)}}]}
+            self.stateful_set["metadata"] |= owned_by(self.stateful_set_owner)
+            return {"items": [self.stateful_set]}
+        if path.endswith("/persistentvolumeclaims"):
+            return {"items": [self.claim]}
         if path == OPERATOR:
             return {"metadata": {}, "spec": {"replicas": self.operators}, "status": {"selector": "app=operator"}}
         if path == "/api/v1/namespaces/operators/pods":
@@ -188,13 +198,14 @@ def test_relists_after_expired_watch(api, outages):
 
 @pytest.mark.parametrize("outages", ["operators/crdb"], indirect=True)
 @pytest.mark.parametrize(
-    ("owner", "steps"), [("CrdbNode", ["deleted x7k2p"]), ("StatefulSet", ["scaled to 0", "scaled to 3"])]
+    ("owner", "pod", "steps"),
+    [("CrdbNode", "x7k2p", ["deleted x7k2p"]), ("StatefulSet", "cockroachdb-0", ["scaled to 0", "scaled to 3"])],
 )
-def test_pauses_operator_and_restores_it_last_from_journal(api, outages, fleet, owner, steps):
-    api.pod_owner, api.names, api.spec = owner, ["x7k2p"], {"subdomain": "cockroachdb"}
+def test_pauses_operator_and_restores_it_last_from_journal(api, outages, fleet, owner, pod, steps):
+    api.pod_owner, api.names, api.spec = owner, [pod], {"subdomain": "cockroachdb"}
     outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
     journal_of(fleet).heal()
-    assert api.log == ["operator at 0", "killed x7k2p", *steps, "operator at 1"]
+    assert api.log == ["operator at 0", f"killed {pod}", *steps, "operator at 1"]
 
 
 @pytest.mark.parametrize(
@@ -221,7 +232,10 @@ def test_refuses_ephemeral_store(api, outages, store):
     args = ["start", "--store=/data", f"--store={store}"]
     api.spec = {
         "containers": [{"name": "db", "args": args, "volumeMounts": mounts}],
-        "volumes": [{"name": "data", "persistentVolumeClaim": {}}, {"name": "scratch", "emptyDir": {}}],
+        "volumes": [
+            {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
+            {"name": "scratch", "emptyDir": {}},
+        ],
     }
     with pytest.raises(OutageError, match="would lose their data"):
         outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
@@ -229,3 +243,47 @@ def test_refuses_ephemeral_store(api, outages, store):
     args.pop()
     outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
     assert api.replicas == 0
+
+
+DELETED = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
+DELETES_CLAIMS = {"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}
+
+
+@pytest.mark.parametrize("mode", [OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN])
+@pytest.mark.parametrize(
+    ("kind", "section", "change", "message"),
+    [
+        ("stateful_set", "status", {"updateRevision": "c"}, "another template"),
+        ("stateful_set", "metadata", {"generation": 3}, "another template"),
+        ("stateful_set", "metadata", DELETED, "not be recreated"),
+        ("stateful_set", "metadata", {"name": "other"}, "not be recreated"),
+        ("stateful_set", "spec", {"ordinals": {"start": 1}}, "not be recreated"),
+        ("claim", "metadata", DELETED, "lose their data"),
+        ("claim", "metadata", {"name": "other"}, "lose their data"),
+        ("claim", "metadata", owned_by("Pod"), "lose their data"),
+    ],
+)
+def test_refuses_pods_that_might_not_return_as_they_were(api, outages, fleet, mode, kind, section, change, message):
+    api.spec = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}
+    getattr(api, kind)[section].update(change)
+    for attempt in (kubernetes.KubernetesOutages(fleet).check_targets, outages.begin):
+        with pytest.raises(OutageError, match=message):
+            attempt(OutageRequest(mode, (EAST,)))
+    assert api.log == []
+
+
+def test_refuses_only_the_scale_down_if_that_deletes_the_claims(api, outages, fleet):
+    api.stateful_set["spec"] |= DELETES_CLAIMS
+    for attempt in (kubernetes.KubernetesOutages(fleet).check_targets, outages.begin):
+        with pytest.raises(OutageError, match="whenScaled: Delete"):
+            attempt(OutageRequest(OutageMode.PODS, (EAST,)))
+    assert api.log == []
+    outages.begin(OutageRequest(OutageMode.SHUTDOWN, (EAST,)))
+    assert api.log == [f"deleted {api.names[0]}"]
+
+
+def test_refuses_a_retention_policy_that_is_set_while_the_timer_starts(api, outages, monkeypatch):
+    monkeypatch.setattr(kubernetes, "start_timer", lambda *_: api.stateful_set["spec"].update(DELETES_CLAIMS))
+    with pytest.raises(OutageError, match="whenScaled: Delete"):
+        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
+    assert api.log == []

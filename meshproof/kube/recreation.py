@@ -1,0 +1,113 @@
+"""Determine whether deleted database pods would be recreated unchanged and with their data. Read-only.
+
+Source: "StatefulSets" (update strategies, PersistentVolumeClaim retention) and "Persistent Volumes" (storage object in
+use protection) in the Kubernetes manual.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import STATEFUL_SET, controller_of, has_ephemeral_store
+from meshproof.model.plan import DatabasePlan
+
+REVISION_LABEL = "controller-revision-hash"
+
+_NOT_RECREATED = "database pods would not be recreated"
+_DATA_LOSS = "database pods would lose their data"
+_CHANGED = "database pods might be recreated from another template"
+
+
+@dataclass(frozen=True)
+class DeletionRisk:
+    """A reason not to delete a pod: what would happen, the object and field that cause it, and how to prevent it."""
+
+    consequence: str
+    observed: str
+    remedy: str
+
+
+def deletion_risks(
+    cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject], *, scale_down: bool = False
+) -> list[DeletionRisk]:
+    """Return the distinct reasons not to delete these database pods.
+
+    An operator's template is not compared with its pods, because no standard field holds their revision.
+
+    Args:
+        cluster: the cluster of the pods.
+        database: identifies their namespace and database container.
+        pods: Pod objects.
+        scale_down: their StatefulSets would be scaled to zero.
+
+    Raises:
+        ApiError: the StatefulSets or the PersistentVolumeClaims could not be listed. Do not delete the pods then.
+    """
+    namespace = database.namespace(cluster.region)
+    stateful_sets = _by_name(cluster.items(f"/apis/apps/v1/namespaces/{namespace}/statefulsets"))
+    claims = _by_name(cluster.items(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims"))
+    risks: list[DeletionRisk] = []
+    for pod in pods:
+        risks += _storage_risks(pod, database, claims)
+        risks += _controller_risks(pod, stateful_sets, scale_down=scale_down)
+    return list(dict.fromkeys(risks))
+
+
+def _by_name(objects: Iterable[KubeObject]) -> dict[str, KubeObject]:
+    return {each["metadata"]["name"]: each for each in objects}
+
+
+def _storage_risks(pod: KubeObject, database: DatabasePlan, claims: Mapping[str, KubeObject]) -> Iterator[DeletionRisk]:
+    if has_ephemeral_store(pod, database):
+        observed = f"pod {pod['metadata']['name']} has an ephemeral store"
+        yield DeletionRisk(_DATA_LOSS, observed, remedy="put every --store on a persistent volume")
+    for volume in pod["spec"].get("volumes") or ():
+        if "persistentVolumeClaim" not in volume:
+            continue
+        name = volume["persistentVolumeClaim"]["claimName"]
+        claim = claims.get(name)
+        if claim is None or claim["metadata"].get("deletionTimestamp"):
+            observed = f"PersistentVolumeClaim {name} has been deleted; its volume lasts only as long as the pod"
+            yield DeletionRisk(_DATA_LOSS, observed, remedy="retain the volume, or replace that database node")
+        elif any(owner["kind"] == "Pod" for owner in claim["metadata"].get("ownerReferences") or ()):
+            observed = f"PersistentVolumeClaim {name} is owned by a pod, and would be deleted with it"
+            yield DeletionRisk(_DATA_LOSS, observed, remedy="remove the pod from the claim's ownerReferences")
+
+
+def _controller_risks(
+    pod: KubeObject, stateful_sets: Mapping[str, KubeObject], *, scale_down: bool
+) -> Iterator[DeletionRisk]:
+    kind, name = controller_of(pod)
+    if not kind:
+        observed = f"pod {pod['metadata']['name']} has no controller in ownerReferences"
+        yield DeletionRisk(_NOT_RECREATED, observed, remedy="manage it with a StatefulSet or an operator")
+    if kind != STATEFUL_SET:
+        return
+    stateful_set = stateful_sets.get(name)
+    if stateful_set is None or stateful_set["metadata"].get("deletionTimestamp"):
+        yield DeletionRisk(_NOT_RECREATED, f"StatefulSet {name} has been deleted", remedy="create it again")
+        return
+    retention = stateful_set["spec"].get("persistentVolumeClaimRetentionPolicy") or {}
+    if scale_down and retention.get("whenScaled") == "Delete":
+        observed = f"StatefulSet {name} has persistentVolumeClaimRetentionPolicy.whenScaled: Delete"
+        yield DeletionRisk(_DATA_LOSS, observed, remedy="set whenScaled to Retain, or use a partition")
+    if pod["metadata"]["name"] not in _desired_pods(stateful_set):
+        yield DeletionRisk(_NOT_RECREATED, f"StatefulSet {name} is scaling down", remedy="wait until it has finished")
+    if not _has_latest_revision(pod, stateful_set):
+        observed = f"StatefulSet {name} has an update that is not known to be rolled out (status.updateRevision)"
+        yield DeletionRisk(_CHANGED, observed, remedy="finish the rollout, or revert the template")
+
+
+def _desired_pods(stateful_set: KubeObject) -> set[str]:
+    spec = stateful_set["spec"]
+    start = (spec.get("ordinals") or {}).get("start", 0)
+    return {f"{stateful_set['metadata']['name']}-{start + offset}" for offset in range(spec["replicas"])}
+
+
+def _has_latest_revision(pod: KubeObject, stateful_set: KubeObject) -> bool:
+    # The pod's label decides: with OnDelete, currentRevision can stay behind although every pod has been replaced.
+    status = stateful_set.get("status") or {}
+    if status.get("observedGeneration") != stateful_set["metadata"]["generation"]:
+        return False
+    revision = (pod["metadata"].get("labels") or {}).get(REVISION_LABEL)
+    return revision is not None and revision == status.get("updateRevision")
