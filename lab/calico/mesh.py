@@ -221,7 +221,7 @@ class CalicoMesh:
         watch = self._watches[region]
         return CalicoPodNetwork(watch.ipam, watch.pod_mtu, self._engines[region].admit)
 
-    def node_booted(self, node: str) -> None:
+    async def node_booted(self, node: str) -> None:
         """Program the node's tunnel and filters again. Policy follows when its calico-node container restarts."""
         next(agent for agent in self._agents if agent.name == node).reset()
 

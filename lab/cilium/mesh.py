@@ -67,9 +67,9 @@ class CiliumMesh:
         """Return the CNI plugin of a region."""
         return CiliumPodNetwork(self._watches[region].nodes, lambda node: self._datapaths[node].mtu, self.admit)
 
-    def node_booted(self, node: str) -> None:
+    async def node_booted(self, node: str) -> None:
         """Let the node's next agent set up the datapath from scratch."""
-        self._datapaths[node].tear_down()
+        await asyncio.to_thread(self._datapaths[node].tear_down)
         for balancer in self._balancers:
             balancer.node_booted(node)
 

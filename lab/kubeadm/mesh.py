@@ -9,7 +9,7 @@ import json
 import logging
 import shlex
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -93,13 +93,13 @@ async def run(topology: LabTopology, connect: Callable[[LabRegion, ApiIdentity],
                 tasks.create_task(CniServer(node, client, network).run())
 
 
-async def _on_reboot(region: LabRegion, notify: Callable[[str], None]) -> None:
+async def _on_reboot(region: LabRegion, notify: Callable[[str], Awaitable[None]]) -> None:
     known: dict[str, Path] = {}
     while True:
         for node, root in node_roots(region.nodes).items():
             if known.setdefault(node, root) != root:
                 known[node] = root
-                notify(node)
+                await notify(node)
         await asyncio.sleep(_BOOT_POLL_S)
 
 

@@ -4,8 +4,9 @@ import os
 import socket
 import struct
 import subprocess
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
 from functools import cache
 from ipaddress import IPv4Interface
 from itertools import count
@@ -25,14 +26,34 @@ class KernelError(Exception):
     """A netlink request or an `nft` command failed."""
 
 
+class _IpRoute:
+    """A `pyroute2.IPRoute` that is confined to `thread`.
+
+    IPRoute runs an event loop for each request, which fails in a thread that already runs one.
+    """
+
+    def __init__(self, thread: ThreadPoolExecutor) -> None:
+        from pyroute2 import IPRoute
+
+        self._thread = thread
+        self._ip = thread.submit(IPRoute, groups=0).result()
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        def request(*arguments: object, **keywords: object) -> object:
+            reply = getattr(self._ip, method)(*arguments, **keywords)
+            return list(reply) if isinstance(reply, Iterator) else reply  # a dump is read lazily
+
+        return lambda *arguments, **keywords: self._thread.submit(request, *arguments, **keywords).result()
+
+
 class Netlink:
     """Netlink requests in one network namespace, with devices given by name. Keywords are those of pyroute2.
 
     Attributes:
-        ip: a `pyroute2.IPRoute`, for all other requests.
+        ip: has the methods of `pyroute2.IPRoute`, for all other requests.
     """
 
-    def __init__(self, ip: Any) -> None:
+    def __init__(self, ip: _IpRoute) -> None:
         self.ip = ip
 
     def add_veth(self, device: str, peer: str, peer_namespace: str, mtu: int) -> None:
@@ -60,11 +81,12 @@ class Netlink:
 
 @contextmanager
 def netlink(namespace: str) -> Iterator[Netlink]:
-    """Move this thread, which must run no event loop, into a network namespace. Failures there raise KernelError."""
-    from pyroute2 import IPRoute, NetlinkError  # slow to import, and most of the lab's processes do not need it
+    """Move this thread into a network namespace; do not `await` in the block. Failures there raise KernelError."""
+    from pyroute2 import NetlinkError  # slow to import, and most of the lab's processes do not need it
 
     try:
-        with netns.inside(namespace), IPRoute(groups=0) as ip:
+        # The new thread inherits the namespace.
+        with netns.inside(namespace), ThreadPoolExecutor(1) as thread, closing(_IpRoute(thread)) as ip:
             yield Netlink(ip)
     except (NetlinkError, OSError) as error:
         raise KernelError(f"in {namespace}: netlink request failed: {error}") from error

@@ -1,6 +1,10 @@
 """Creating and entering network namespaces, inside an empty container."""
 
+import re
+
 import pytest
+
+from tests.paths import ROOT
 
 
 def test_namespace_is_visible_to_ip_with_loopback_up(contained):
@@ -61,6 +65,29 @@ def test_error_names_namespace_and_reason(contained):
 
     assert output.startswith("in a: netlink request failed: ")
     assert "not supported" in output
+
+
+def test_netlink_works_in_an_event_loop(contained):
+    contained("""
+        import asyncio
+
+        async def configure():
+            with kernel.netlink("a") as net:
+                net.ip.link("add", ifname="x", kind="bridge")
+                assert "x" in [link.get("ifname") for link in net.ip.link("dump")]
+            assert " x: " in ip("a", "link")
+            kernel.delete_link("a", "x")
+            assert " x: " not in ip("a", "link")
+
+        netns.create("a")
+        asyncio.run(configure())
+    """)
+
+
+def test_only_the_kernel_module_imports_pyroute2():
+    sources = (ROOT / "lab").rglob("*.py")
+    importers = [path for path in sources if re.search(r"(from|import) pyroute2", path.read_text())]
+    assert importers == [ROOT / "lab/runtime/kernel.py"]
 
 
 @pytest.mark.parametrize("name", ["", "..", "a/b"])

@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 from contextlib import contextmanager
+from datetime import timedelta
 
 import pytest
 from kubernetes import client, config
@@ -261,6 +262,17 @@ def test_routing_outage_restarts_clustermesh_apiserver(east, outages):
 
     assert before
     assert not before & apiserver_uids()
+
+
+@pytest.mark.changes_lab
+@pytest.mark.timeout(300)
+def test_region_rejoins_after_power_loss(at, control, outages, west):
+    outages.begin(OutageRequest(OutageMode.POWER, (WEST,)))
+    outages.heal()
+
+    control.wait_healthy(timedelta(minutes=3))
+    ping = ("ping", "-c", "1", "-W", "1")
+    assert eventually(lambda: at(f"{EAST}/demo-2-1", *ping, str(west.address("demo-2-1"))).returncode == 0)
 
 
 def test_init_recovers_design(lab, tmp_path):
