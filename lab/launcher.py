@@ -27,7 +27,7 @@ from meshproof.lab.runtime.identities import ADMIN, VERIFIER
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.runtime.stages import Stage, milestones
 from meshproof.lab.runtime.supervisor import DETACH, ContainerConfig
-from meshproof.lab.state import Lab, LabState, write_state
+from meshproof.lab.state import DEAD, Lab, LabState, write_state
 from meshproof.lab.topology import LabTopology, with_real_cni
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.plan import Cni
@@ -157,6 +157,11 @@ def ends_with_this_process(lab: Lab) -> bool:
     """Return whether this process launched the lab and has not detached it."""
     _, pipe = _children.get(lab.state.process.pid, (None, None))
     return pipe is not None
+
+
+def failure(lab: Lab) -> ProvisionError | None:
+    """Return why the lab has exited, or None while it runs."""
+    return _exit_error(lab) if lab.stage in (Stage.FAILED.value, DEAD) else None
 
 
 def _exit_error(lab: Lab) -> ProvisionError:

@@ -112,6 +112,8 @@ class LiveSource:
 
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
+        if self.failure():
+            self._forget_changes()
         undo, self._undo = ([], []) if self._keep else (self._undo, [])
         errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
@@ -128,6 +130,13 @@ class LiveSource:
         if errors:
             raise errors[0]
 
+    def _forget_changes(self) -> None:
+        """Keep only the provider's teardown: outages and probe pods have ended with the environment."""
+        del self._undo[1:]
+        for journal in self._journals:
+            journal.path.unlink(missing_ok=True)
+        self._heal = tuple
+
     def _down(self, fleet: Fleet) -> None:
         self.provider.down(fleet)
         self._up = None
@@ -142,6 +151,10 @@ class LiveSource:
         if (fleet := self._up) and fleet.state_dir:
             command = f"lab down {Path(fleet.state_dir).name}" if fleet.provider == "lab" else "down FILE"
             yield f"{fleet.plan.name}, with its state in {fleet.state_dir}; run `meshproof {command}`"
+
+    def failure(self) -> ProvisionError | None:
+        """Return the provider's error if the environment has ceased to exist."""
+        return self.provider.failure(self._up) if self._up else None
 
     def cancel(self) -> None:
         """Abort the observers. The teardown's deletions still work."""

@@ -59,6 +59,9 @@ class Recording:
         """Return nothing."""
         return ()
 
+    def failure(self) -> None:
+        """Return None: a recording cannot fail."""
+
     def cancel(self) -> None:
         """Do nothing: a recording runs no observer."""
 

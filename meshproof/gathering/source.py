@@ -5,6 +5,7 @@ from typing import Protocol
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.model.fleet import Fleet
+from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import Progress
 from meshproof.storage.run_folder import Run
 
@@ -30,6 +31,9 @@ class Source(Protocol):
 
     def left_behind(self) -> Iterable[str]:
         """Describe what remains after `close`, each with the command that removes it."""
+
+    def failure(self) -> ProvisionError | None:
+        """Return the error if the environment has ceased to exist since `open`, as a lab can. Sends no request."""
 
     def cancel(self) -> None:
         """Make the observers that are running in this process fail soon. Their cleanup still works."""

@@ -95,6 +95,10 @@ class AttachProvider:
     def wait_ready(self, fleet: Fleet, timeout: timedelta) -> None:
         """Do nothing: the checks report the health of attached clusters."""
 
+    def failure(self, fleet: Fleet) -> ProvisionError | None:
+        """Return None: a cluster that does not respond may still exist."""
+        return None
+
     def down(self, fleet: Fleet) -> None:
         """Do nothing: the probe runtime removes its own objects."""
 

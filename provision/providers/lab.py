@@ -17,7 +17,7 @@ from meshproof.lab.cluster.profiles import Profile, profile_of
 from meshproof.lab.cluster.verifier import grant_added_suites
 from meshproof.lab.database import standin
 from meshproof.lab.database.certificates import database_access
-from meshproof.lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch, select_cni
+from meshproof.lab.launcher import await_stage, database_engine, detach, ends_with_this_process, failure, launch, select_cni
 from meshproof.lab.network import cloud_facts
 from meshproof.lab.runtime.kernel import supports_tcp_md5
 from meshproof.lab.runtime.paths import LabFolder
@@ -123,6 +123,13 @@ class LabProvider:
             ProvisionError: the lab timed out or exited.
         """
         await_stage(_lab(fleet), Stage.READY, progress=NoProgress())
+
+    def failure(self, fleet: Fleet) -> ProvisionError | None:
+        """Return the error if the lab has exited or was taken down."""
+        try:
+            return failure(_lab(fleet))
+        except ProvisionError as error:
+            return error
 
     def down(self, fleet: Fleet) -> None:
         """Stop a temporary lab of this process and keep its logs. Raises `ProvisionError` if it does not exit."""

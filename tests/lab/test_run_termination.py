@@ -1,4 +1,4 @@
-"""An ephemeral lab stops when its pytest run is terminated or killed."""
+"""An ephemeral lab stops when its pytest run is terminated or killed, and the run ends when its lab does."""
 
 import os
 import shutil
@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
@@ -78,6 +79,21 @@ def test_lab_stops_with_run(small_run, tmp_path, signum, exit_code):
     assert _remaining_processes(tmp_path / "reports") == []
     if signum != signal.SIGKILL:
         assert (tmp_path / "reports" / "latest" / "compliance.json").is_file()
+
+
+def test_run_stops_with_lab(small_run, tmp_path):
+    for line in small_run.stdout:
+        if "small is up" in line:
+            break
+    for process in psutil.Process(small_run.pid).children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            if "meshproof.lab.kubeadm.agents" in process.cmdline():
+                process.kill()
+
+    output, _ = small_run.communicate()
+    assert small_run.returncode == pytest.ExitCode.USAGE_ERROR, output
+    assert "the lab exited: agents exited with SIGKILL" in output
+    assert _remaining_processes(tmp_path / "reports") == []
 
 
 @retry(

@@ -58,6 +58,9 @@ class FakeProvider:
         if self.problem:
             raise ProvisionError(self.problem)
 
+    def failure(self, fleet):
+        return None
+
     def down(self, fleet):
         self.calls.append("down")
 
