@@ -17,7 +17,15 @@ from meshproof.lab.cluster.profiles import Profile, profile_of
 from meshproof.lab.cluster.verifier import grant_added_suites
 from meshproof.lab.database import standin
 from meshproof.lab.database.certificates import database_access
-from meshproof.lab.launcher import await_stage, database_engine, detach, ends_with_this_process, failure, launch, select_cni
+from meshproof.lab.launcher import (
+    await_stage,
+    database_engine,
+    detach,
+    ends_with_this_process,
+    failure,
+    launch,
+    select_cni,
+)
 from meshproof.lab.network import cloud_facts
 from meshproof.lab.runtime.kernel import supports_tcp_md5
 from meshproof.lab.runtime.paths import LabFolder

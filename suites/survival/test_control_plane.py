@@ -9,13 +9,14 @@ from meshproof import Finding, PathRef, Plan, PodRef, RegionRef, Verdict, requir
 from meshproof.analysis.survival.availability import (
     AccessType,
     Availability,
+    excused_time,
     format_errors,
     is_error,
     longest_idle,
     longest_stall,
     measure_regions,
-    refused_time,
     select_operations,
+    unobserved_windows,
     worst_stall,
 )
 from meshproof.analysis.survival.outages import (
@@ -108,12 +109,12 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
         for availability in measure_regions(outage, regions[outage.name]):
             stall, new_gaps = _measure_stall(outage, availability, limit)
             stalls.append(stall)
-            refused = refused_time(outage.operations, availability.region, *window)
-            if not new_gaps and stall - refused > limit:
+            excused = excused_time(outage, availability.region, *window)
+            if not new_gaps and stall - excused > limit:
                 subject = outage.about(availability.subject)
                 finding = Finding(subject, f"no stall above {limit:g} s", f"stalled for {stall:.1f} s")
                 parts = (worst_stall(outage, availability.region, availability.work, *each) for each in undisturbed)
-                if max(parts, default=0) - refused > limit:
+                if max(parts, default=0) - excused > limit:
                     violations.append(finding)
                 else:
                     gaps.append(_unconfirmed(finding, delays))
@@ -143,6 +144,8 @@ def _delays(outage: Outage, regions: Sequence[str], limit: float) -> list[Window
     their way to the runner does not cross the network between regions.
     """
     delays = {sample.delayed for sample in outage.paths if sample.delayed and sample.source in regions}
+    for region in regions:
+        delays.update(unobserved_windows(outage, region))
     return sorted((start, end) for start, end in delays if end - start > limit / 4)
 
 

@@ -10,10 +10,11 @@ from meshproof.analysis.survival.availability import (
     MIN_ACKS,
     AccessType,
     Availability,
+    excused_time,
     format_errors,
     measure_regions,
-    refused_time,
     select_operations,
+    unobserved_time,
 )
 from meshproof.analysis.survival.impact import check_user_data
 from meshproof.analysis.survival.outages import (
@@ -90,11 +91,11 @@ def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage
             examined += 1
             if len(acknowledged) >= MIN_ACKS:
                 continue
-            refused = refused_time(outage.operations, region, effective, healing)
+            excused = excused_time(outage, region, effective, healing)
             if len(before) < MIN_ACKS or len(attempted) < MIN_ACKS:
                 observed = f"{len(before)} acknowledged before the fault, {len(attempted)} attempted during it"
                 gaps.append(Finding(subject, expected, f"too few operations: {observed}"))
-            elif acknowledged or healing - effective - refused < plan.budgets.rto.total_seconds():
+            elif acknowledged or healing - effective - excused < plan.budgets.rto.total_seconds():
                 observed = (
                     f"too few acknowledgements: {len(acknowledged)}/{len(attempted)} in {healing - effective:.1f} s"
                 )
@@ -138,7 +139,7 @@ def _judge(
             subject, expected = outage.about(availability.subject), f"an RTO of at most {budget:g} s"
             if not availability.baseline_acks or not availability.attempted:
                 all_gaps += sample_size_gaps(outage, availability)
-            elif availability.exceeds(budget, outage.operations):
+            elif availability.exceeds(budget, outage):
                 suffix = "" if availability.resumed else ", until the fault was healed"
                 all_violations.append(
                     Finding(subject, expected, f"unavailable for {availability.downtime:.1f} s{suffix}", _SLOW_FAILOVER)
@@ -222,12 +223,15 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
         gaps += read_gaps
         subject = outage.about(format_list(map(RegionRef, outage.regions)))
         expected = f"fully replicated within {limit:g} s of healing"
+        unobserved = max(unobserved_time(outage, region.name, healed, recovered or ended) for region in plan.regions)
         if recovered is None:
             finding = Finding(subject, expected, f"not fully replicated after {ended - healed:.1f} s")
-            (violations if ended - healed >= limit else gaps).append(finding)
+            api_gaps = gap_findings(outage.gaps, "after")  # the database's health is read through the API servers
+            gaps += api_gaps
+            (violations if ended - healed - unobserved >= limit and not api_gaps else gaps).append(finding)
             continue
         times.append(recovered - healed)
-        if recovered - healed > limit:
+        if recovered - healed - unobserved > limit:
             violations.append(Finding(subject, expected, f"fully replicated after {recovered - healed:.1f} s"))
         if read_gaps:
             continue
@@ -335,7 +339,7 @@ def _check_rejoin_downtime(plan: Plan, outage: Outage) -> tuple[list[Finding], l
             "the rejoining region triggers an election, or takes over leadership before it has caught up",
         )
         for availability in stalled
-        if availability.rejoin_downtime - refused_time(outage.operations, availability.region, healing, ended) > rto
+        if availability.rejoin_downtime - excused_time(outage, availability.region, healing, ended) > rto
     ]
     remarks = [
         f"{outage.name}: {availability.subject} stalled for {availability.rejoin_downtime:.1f} s during the rejoin"

@@ -11,9 +11,9 @@ from meshproof.analysis.survival.availability import (
     MIN_WRITE_ATTEMPTS,
     AccessType,
     Availability,
+    excused_time,
     format_errors,
     measure_regions,
-    refused_time,
     select_operations,
 )
 from meshproof.analysis.survival.impact import SYSTEM, describe_impact, predict_impact
@@ -142,7 +142,7 @@ def test_recovery_from_pod_loss_in_every_region(plan: Plan, outages: Sequence[Ou
             )
             if not availability.resumed and availability.downtime < limit:
                 gaps.append(finding)
-            elif availability.exceeds(limit, outage.operations):
+            elif availability.exceeds(limit, outage):
                 may_be_met = undetermined and availability.downtime <= plan.budgets.rejoin.total_seconds()
                 (gaps if may_be_met else violations).append(finding)
             else:
@@ -239,13 +239,13 @@ def _check_writes_resume(outage: Outage, region: str, limit: float) -> tuple[lis
     after = [write for write in attempted if write.result is OperationResult.OK]
     when = "restoring one region" if remainder else "healing"
     subject, expected = outage.about("writes in " + RegionRef(region)), f"to resume within {limit:g} s of {when}"
-    refused = refused_time(outage.operations, region, since, after[0].completed if after else until)
+    excused = excused_time(outage, region, since, after[0].completed if after else until)
     if not after:
         observed = f"unavailable for {until - since:.1f} s after {when}"
         finding = Finding(subject, expected, f"{observed} ({format_errors(attempted)})")
-        return ([finding], []) if until - since - refused >= limit else ([], [finding])
+        return ([finding], []) if until - since - excused >= limit else ([], [finding])
     delay = after[0].completed - since
-    if delay - refused > limit:
+    if delay - excused > limit:
         return [Finding(subject, expected, f"resumed after {delay:.1f} s")], []
     if len(after) < MIN_ACKS:
         return [], [Finding(subject, expected, f"only {pluralize(len(after), 'acknowledgement')} after {when}")]

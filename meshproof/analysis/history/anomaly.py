@@ -51,21 +51,20 @@ class Anomaly:
 
     Attributes:
         operations: the operation numbers of the smallest counterexample found.
-        times: their first invocation and last completion (s, monotonic).
+        times: their first invocation and last completion (s, monotonic); None without operations.
     """
 
     kind: AnomalyKind
     operations: tuple[int, ...]
     explanation: str
-    times: tuple[float, float]
+    times: tuple[float, float] | None
 
 
 def build_anomaly(kind: AnomalyKind, operations: Sequence[Operation], explanation: str) -> Anomaly:
     """Return an anomaly with `operations` as its counterexample."""
-    span = (
-        min((operation.invoked for operation in operations), default=0.0),
-        max((operation.completed for operation in operations), default=0.0),
-    )
+    if not operations:
+        return Anomaly(kind, (), explanation, times=None)
+    span = min(operation.invoked for operation in operations), max(operation.completed for operation in operations)
     return Anomaly(kind, tuple(operation.number for operation in operations), explanation, span)
 
 

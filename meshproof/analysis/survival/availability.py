@@ -28,6 +28,12 @@ MIN_WRITE_ATTEMPTS = 3
 HITLESS_MODES = (OutageMode.CONTROL_PLANE, OutageMode.ROUTING)
 """The modes to which `budgets.stall` applies instead of `budgets.rto`."""
 
+MAX_SILENCE_S = 10.0
+"""A region's monitor reports about every second, whether or not its probes succeed."""
+
+_ACCESS_LOSS_MODES = (OutageMode.POWER, OutageMode.ISOLATION, OutageMode.ONE_WAY, OutageMode.CONTROL_PLANE)
+"""The modes in which the runner is not expected to reach the target regions."""
+
 
 class AccessType(str, Enum):
     """Reads and writes are measured separately because an outage can stop either alone."""
@@ -69,9 +75,9 @@ class Availability:
         """The measured RTO (s); a lower bound unless service resumed."""
         return self.until - self.since
 
-    def exceeds(self, budget: float, operations: Iterable[Operation]) -> bool:
-        """Return whether the downtime exceeds a budget (s) even without the `refused_time` of these operations."""
-        return self.downtime - refused_time(operations, self.region, self.since, self.until) > budget
+    def exceeds(self, budget: float, outage: Outage) -> bool:
+        """Return whether the downtime exceeds a budget (s) even without its `excused_time`."""
+        return self.downtime - excused_time(outage, self.region, self.since, self.until) > budget
 
     @property
     def subject(self) -> str:
@@ -240,6 +246,34 @@ def refused_time(operations: Iterable[Operation], region: str, since: float, unt
                 end = until if later is None else later.completed if refusal_of(later) else later.invoked
                 totals[name] += max(0.0, min(end, until) - max(op.completed, since))
     return max(totals.values(), default=0.0)
+
+
+def unobserved_windows(outage: Outage, region: str) -> list[tuple[float, float]]:
+    """Return (from, until) of each interval in which the runner unexpectedly received nothing from a region.
+
+    The monitor is the control of the SQL clients: both go through the region's API server and a probe pod. While it is
+    silent, a missing acknowledgement says nothing about the database.
+    """
+    since = outage.at(Milestone.INJECTING)
+    until = outage.at(Milestone.ENDED)
+    if since is None or until is None or (region in outage.regions and outage.mode in _ACCESS_LOSS_MODES):
+        return []
+    received = [path.delayed[1] if path.delayed else path.at for path in outage.paths if path.source == region]
+    if not received and not any(gap.region == region and gap.concerns("paths") for gap in outage.gaps):
+        return []  # the region has no monitor
+    received += (op.completed for op in outage.operations if op.region == region and not is_error(op))
+    times = [since, *sorted(at for at in received if since < at < until), until]
+    return [window for window in pairwise(times) if _length(window) > MAX_SILENCE_S]
+
+
+def unobserved_time(outage: Outage, region: str, since: float, until: float) -> float:
+    """Return how much (s) of a window is in the region's `unobserved_windows`."""
+    return sum(max(0.0, min(end, until) - max(start, since)) for start, end in unobserved_windows(outage, region))
+
+
+def excused_time(outage: Outage, region: str, since: float, until: float) -> float:
+    """Return how much (s) of a window is no evidence of downtime: operations were refused, or not observed."""
+    return refused_time(outage.operations, region, since, until) + unobserved_time(outage, region, since, until)
 
 
 def _length(pause: tuple[float, float]) -> float:

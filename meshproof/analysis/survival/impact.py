@@ -2,7 +2,7 @@
 
 import shlex
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from meshproof.analysis.formation.members import database_of, member_of
 from meshproof.analysis.formation.placement import by_actual_region, is_shared, loses_quorum, placement_gaps
@@ -147,4 +147,5 @@ def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataF
             queries = [op for op in outage.canaries if (op.key, op.region) == (canary.data, canary.region)]
             observed = f"unavailable for {canary.downtime:.1f} s (errors: {format_errors(queries)})"
             finding = Finding(outage.about(canary.subject), f"an RTO of at most {budget:g} s", observed)
-            (found.violations if canary.exceeds(budget, queries) else found.gaps).append(finding)
+            exceeded = canary.exceeds(budget, replace(outage, operations=tuple(queries)))
+            (found.violations if exceeded else found.gaps).append(finding)

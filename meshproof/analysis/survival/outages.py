@@ -5,7 +5,13 @@ from dataclasses import replace
 
 from meshproof.analysis.history.anomaly import Anomaly, AnomalyKind
 from meshproof.analysis.history.check import check_history
-from meshproof.analysis.survival.availability import MIN_ACKS, Availability, format_context, refusal_of
+from meshproof.analysis.survival.availability import (
+    MIN_ACKS,
+    Availability,
+    format_context,
+    refusal_of,
+    unobserved_windows,
+)
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.facts.operation import READS, Operation, OperationResult, OperationType
 from meshproof.model.facts.outage import Milestone, Outage
@@ -13,7 +19,7 @@ from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
-from meshproof.model.verdict import Finding, Outcome, Verdict, conclude
+from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude
 
 REQUIRED_MILESTONES = (
     Milestone.STEADY,
@@ -107,14 +113,23 @@ def _leaks(outage: Outage) -> list[Finding]:
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:
     """Yield the outages without `outage_gaps`, and append the gaps of the others to `gaps`.
 
-    A refused operation is a gap too, but its outage is still evaluated: it excuses only its `refused_time`.
+    Refused operations and unobserved intervals are gaps too, but their outage is still evaluated: see `excused_time`.
     """
     for outage in outages:
         unknown = outage_gaps(outage, *parts)
         refusals = {op.code: why for op in outage.operations if "operations" in parts and (why := refusal_of(op))}
         gaps += (*unknown, *(Finding(outage.about(), "an unrestricted workload", why) for why in refusals.values()))
+        if "operations" in parts:
+            gaps += _unobserved_gaps(outage)
         if not unknown:
             yield outage
+
+
+def _unobserved_gaps(outage: Outage) -> Iterator[Finding]:
+    for region in sorted({operation.region for operation in outage.operations}):
+        for since, until in unobserved_windows(outage, region):
+            observed = f"the runner received nothing from its probe pods for {until - since:.1f} s"
+            yield Finding(outage.about(RegionRef(region)), "to be observed", observed, reason=GapReason.UNOBSERVED)
 
 
 def sample_size_gaps(outage: Outage, availability: Availability) -> list[Finding]:
@@ -197,6 +212,8 @@ def _finals_of(outage: Outage, outages: Sequence[Outage]) -> list[Operation]:
 
 
 def _describe_anomaly(outage: Outage, anomaly: Anomaly) -> str:
+    if anomaly.times is None:
+        return anomaly.explanation
     since, until = (at - outage.origin for at in anomaly.times)
     return f"{anomaly.explanation} ({since:.1f} s to {until:.1f} s of the outage)"
 

@@ -248,6 +248,40 @@ def test_data_loss_is_judged_without_the_api_server(tmp_path):
     )
 
 
+def without_access(outage, milestone):
+    """Return the record of a runner that could reach no cluster from a milestone on."""
+    lost = outage.at(milestone)
+    failure = {"result": OperationResult.UNKNOWN, "declined": False, "output": ()}
+    operations = (op if op.completed < lost else replace(op, **failure) for op in outage.operations)
+    paths = (path for path in outage.paths if path.at < lost)
+    return replace(outage, operations=tuple(operations), paths=tuple(paths), finals=())
+
+
+@pytest.mark.parametrize(
+    ("experiment", "defect", "milestone", "check"),
+    [
+        (POWER, "never recovers", Milestone.HEALED, test_regions_rejoin_automatically),
+        (POWER, "stall after 6 s", Milestone.EFFECTIVE, test_failover_after_pod_loss),
+        (ISOLATION, "stall after 6 s", Milestone.EFFECTIVE, test_failover_after_partition),
+        (PODS_EAST, "stall after 6 s", Milestone.EFFECTIVE, test_clients_fail_over_to_remote_region),
+    ],
+)
+def test_loss_of_access_is_no_violation(tmp_path, experiment, defect, milestone, check):
+    (outage,) = record(tmp_path, [experiment], defect)
+    unobserved = without_access(outage, milestone)
+
+    assert check(PLAN, [replace(unobserved, paths=outage.paths)]).outcome is VIOLATED, "the monitor is the control"
+    verdict = check(PLAN, [unobserved])
+    assert (verdict.outcome, "received nothing" in verdict.observed) == (INCONCLUSIVE, True), verdict.observed
+    durability = check_durability(PLAN, [unobserved])
+    assert not [finding for finding in durability.findings if "(-" in finding.observed], "a negative time"
+
+
+def test_recovery_is_unknown_without_the_api_server(tmp_path):
+    outages = record(tmp_path, [POWER], "never recovers", "API stays down")
+    assert test_regions_rejoin_automatically(PLAN, outages).outcome is INCONCLUSIVE
+
+
 def test_ranges_are_counted_until_the_end_of_the_outage(tmp_path):
     verdict = test_failover_after_pod_loss(
         DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", "replicas moved", plan=DEFAULTS)
