@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all test test-slow test-clouds check docs prove sweep bench lab-up lab-down schema lock clean
+.PHONY: help setup demo verify verify-all test test-slow test-clouds check docs prove sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -93,6 +93,10 @@ schema: ## Regenerate the JSON schemas of the environment file and compliance.js
 	@.ci/setup.sh --dev
 	@$(PYTHON_BIN) -m meshproof.provision.environment.schema
 	@$(PYTHON_BIN) -m meshproof.reporting.model
+
+verdicts: ## Store the verdicts that the recordings give now in tests/recordings/verdicts
+	@.ci/setup.sh --dev
+	@UPDATE_VERDICTS=1 $(PYTEST) -q tests/fixtures/test_recordings.py tests/unit/cli/test_demo.py
 
 lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"
 	@test -x .venv/bin/uv || .ci/setup.sh --dev

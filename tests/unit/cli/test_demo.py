@@ -11,6 +11,7 @@ from meshproof.cli.coverage import predict_coverage
 from meshproof.model.fleet import Fleet
 from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
+from tests.stored_verdicts import assert_stored_verdicts
 
 
 def test_names_the_rejected_route(tmp_path):
@@ -32,6 +33,7 @@ def test_names_the_rejected_route(tmp_path):
     pytest.LineMatcher(lines[-20:]).fnmatch_lines([*answer, "  explains *violated*", "Report *compliance.html"])
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
+    assert_stored_verdicts("demo", report)
     assert report["root_cause"]["requirement"] == "NET-ROUTE-008"
     assert report["summary"].endswith(next(line for line in lines if line.startswith("FAILED: "))), "on one line"
     predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))

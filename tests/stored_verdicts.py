@@ -1,0 +1,23 @@
+"""Compare the replay of a recording with its table in tests/recordings/verdicts/."""
+
+import os
+
+import yaml
+
+from tests.paths import ROOT
+
+
+def assert_stored_verdicts(recording, report):
+    """Assert that each requirement in compliance.json has its stored verdict. With $UPDATE_VERDICTS, store it first."""
+    table = ROOT / f"tests/recordings/verdicts/{recording}.yaml"
+    observed = {row["id"]: row["verdict"] for row in report["requirements"]}
+    if os.environ.get("UPDATE_VERDICTS"):
+        table.write_text(yaml.safe_dump(observed))
+    stored = yaml.safe_load(table.read_text())
+    reasons = {row["id"]: row["reason"] for row in report["requirements"]}
+    changes = [
+        f"{name}: stored {stored.get(name)}, observed {observed.get(name)}: {reasons.get(name, '')}"
+        for name in sorted(stored | observed)
+        if stored.get(name) != observed.get(name)
+    ]
+    assert not changes, "\n".join([*changes, "If these changes are intended, run `make verdicts`."])
