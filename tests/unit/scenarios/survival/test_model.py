@@ -251,7 +251,7 @@ def test_data_loss_is_judged_without_the_api_server(tmp_path):
 def without_access(outage, milestone):
     """Return the record of a runner that could reach no cluster from a milestone on."""
     lost = outage.at(milestone)
-    failure = {"result": OperationResult.UNKNOWN, "declined": False, "output": ()}
+    failure = {"result": OperationResult.UNKNOWN, "output": ()}
     operations = (op if op.completed < lost else replace(op, **failure) for op in outage.operations)
     paths = (path for path in outage.paths if path.at < lost)
     return replace(outage, operations=tuple(operations), paths=tuple(paths), finals=())
@@ -263,7 +263,7 @@ def without_access(outage, milestone):
         (POWER, "never recovers", Milestone.HEALED, test_regions_rejoin_automatically),
         (POWER, "stall after 6 s", Milestone.EFFECTIVE, test_failover_after_pod_loss),
         (ISOLATION, "stall after 6 s", Milestone.EFFECTIVE, test_failover_after_partition),
-        (PODS_EAST, "stall after 6 s", Milestone.EFFECTIVE, test_clients_fail_over_to_remote_region),
+        (PODS_EAST, "meshproof.register fails", Milestone.EFFECTIVE, test_clients_fail_over_to_remote_region),
     ],
 )
 def test_loss_of_access_is_no_violation(tmp_path, experiment, defect, milestone, check):
