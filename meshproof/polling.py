@@ -7,6 +7,8 @@ from typing import TypeVar
 from tenacity import RetryCallState, Retrying, nap, stop_after_attempt, stop_after_delay, wait_fixed, wait_incrementing
 from tenacity.wait import wait_base
 
+from meshproof.logs import describe_error, log
+
 T = TypeVar("T")
 
 POLL_BACKOFF = wait_incrementing(start=0.1, increment=0.05, max=0.5)
@@ -45,6 +47,15 @@ def poll(
         stop=stop_after_delay(within) & stop_after_attempt(min_attempts),
         retry=unfinished,
         sleep=sleep,
+        before_sleep=log_retry,
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
     )
     return attempts(fetch)
+
+
+def log_retry(state: RetryCallState) -> None:
+    """Log the error, if any, after which tenacity is about to try again. For its `before_sleep`."""
+    if state.outcome and (error := state.outcome.exception()):
+        log.info(
+            "retrying in %.1f s after attempt %d: %s", state.upcoming_sleep, state.attempt_number, describe_error(error)
+        )

@@ -4,7 +4,6 @@ The identities of the clusters and of the run's user, for the header of the repo
 """
 
 from collections.abc import Iterable
-from contextlib import suppress
 from functools import cache, partial
 from http import HTTPStatus
 
@@ -12,6 +11,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.transport import IDLE_CONNECTIONS
+from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.observers.observer import families
@@ -228,11 +228,12 @@ def identify_clusters(clusters: Clusters) -> tuple[ClusterIdentity, ...]:
 
 def _identify(cluster: Cluster) -> ClusterIdentity:
     uid = version = user = None
-    with suppress(ApiError, KeyError):
+    with ignore_errors("reading the cluster's UID", ApiError, KeyError):
         uid = cluster.get("/api/v1/namespaces/kube-system")["metadata"]["uid"]
-    with suppress(ApiError, KeyError):
+    with ignore_errors("reading the Kubernetes version", ApiError, KeyError):
         version = cluster.get("/version")["gitVersion"]
-    with suppress(ApiError, KeyError):  # `kubectl auth whoami`: Kubernetes 1.28+, granted by system:basic-user
+    # `kubectl auth whoami`: Kubernetes 1.28+, granted by system:basic-user.
+    with ignore_errors("reading the user name", ApiError, KeyError):
         review = {"apiVersion": _AUTHENTICATION, "kind": "SelfSubjectReview"}
         user = cluster.create(f"/apis/{_AUTHENTICATION}/selfsubjectreviews", review)["status"]["userInfo"]["username"]
     return ClusterIdentity(cluster.region, cluster.server, uid, version, user)

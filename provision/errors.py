@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from typing import ClassVar
 
 from meshproof.kube.redaction import redact
+from meshproof.model.errors import MeshproofError
 
 
-class ProvisionError(Exception):
+class ProvisionError(MeshproofError):
     """An environment could not be parsed, provisioned, reached or torn down.
 
     The CLI and the pytest plugin print `str(error)` without a traceback.

@@ -1,13 +1,13 @@
 """Identify the cluster behind each kubeconfig context: its UID, version, CNI, federation and node addresses."""
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from http import HTTPStatus
 from ipaddress import IPv4Address
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.nodes import list_nodes
+from meshproof.logs import ignore_errors
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import Cni
 from meshproof.provision.connection import connected
@@ -73,7 +73,7 @@ def server_versions(handles: Iterable[ClusterHandle]) -> dict[str, str]:
 
 
 def _version(handle: ClusterHandle) -> str:
-    with connected(handle) as cluster, suppress(ApiError, KeyError):
+    with connected(handle) as cluster, ignore_errors("reading the Kubernetes version", ApiError, KeyError):
         return str(cluster.get("/version")["gitVersion"])
     return "unknown"
 

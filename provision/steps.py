@@ -25,6 +25,10 @@ from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
 from tenacity import wait_exponential
 
+from meshproof.kube.exec import describe_command
+from meshproof.kube.redaction import redact
+from meshproof.logs import describe_error, timed
+from meshproof.model.bugs import is_bug, report_bug
 from meshproof.polling import poll
 from meshproof.provision.errors import CompoundError, ProvisionError
 
@@ -147,7 +151,7 @@ class StepContext:
             )
         except OSError as error:
             raise ProvisionError(f"cannot run {name}: {error.strerror}") from None
-        with ThreadPoolExecutor(1) as pool:
+        with timed(f"run {describe_command(argv)}") as entry, ThreadPoolExecutor(1) as pool:
             output = pool.submit(process.communicate, stdin)
             try:
                 while not output.done():
@@ -160,6 +164,7 @@ class StepContext:
                 stdout, stderr = output.result()
                 self.log(stdout if log_stdout else "")
                 self.log(stderr)
+            entry.result = f"exit code {process.returncode}"
         if check and process.returncode:
             raise ProvisionError(f"{name} exited with status {process.returncode}")
         return subprocess.CompletedProcess(argv, process.returncode, stdout, stderr)
@@ -234,12 +239,14 @@ class StepRunner:
         context.log(f"--- {step.title}")
         try:
             context.remaining()
-            result = step.action(context)
+            with timed(f"step {step.title}", change=True):
+                result = step.action(context)
         except ProvisionError as error:
             raise StepError(step.title, error, context.log_file) from error
         except Exception as error:
-            failure = StepError(step.title, ProvisionError(f"{type(error).__name__}: {error}"), context.log_file)
-            context.log(traceback.format_exc())
+            what = report_bug("this step", error) if is_bug(error) else "unexpected error"
+            failure = StepError(step.title, ProvisionError(what, observed=describe_error(error)), context.log_file)
+            context.log(redact(traceback.format_exc()))
             raise failure from error
         context.log(f"done in {time.monotonic() - context.started:.1f} s")
         return result

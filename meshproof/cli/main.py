@@ -1,15 +1,26 @@
 """The entry point: dispatch to a module of `meshproof.cli.commands` and turn errors into exit codes."""
 
+import os
+import shlex
+import sys
+import tempfile
 from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
 
 import click
 
-from meshproof.model.suites import SuiteError, add_suite
+from meshproof.cli.pytest_runner import LOG_LEVEL
+from meshproof.kube.redaction import redact
+from meshproof.logs import LEVELS, log
+from meshproof.model.bugs import report_bug
+from meshproof.model.errors import MeshproofError
+from meshproof.model.suites import add_suite
 from meshproof.model.version import VERSION
 from meshproof.provision.errors import ProvisionError
-from meshproof.reporting.errors import ReportError
+
+EXIT_BUG = 3
+"""The same as pytest's internal error."""
 
 COMMANDS = {
     "Verify": {
@@ -76,6 +87,24 @@ _SUITE = click.Option(
 )
 
 
+def _show_log(context: click.Context, _option: click.Parameter, level: str | None) -> None:
+    if level and LOG_LEVEL not in context.meta:
+        from meshproof.storage.run_log import log_to_stream  # too slow for --help
+
+        context.meta[LOG_LEVEL] = level
+        context.find_root().with_resource(log_to_stream(sys.stderr, level))
+
+
+_LOG_LEVEL = click.Option(
+    ["--log-level"],
+    type=click.Choice(LEVELS, case_sensitive=False),
+    is_eager=True,
+    expose_value=False,
+    callback=_show_log,
+    help="Print the log on standard error, from this level up.",
+)
+
+
 class LazyGroup(click.Group):
     """Lists placeholders for help and completion, and imports only the command that is invoked."""
 
@@ -90,7 +119,7 @@ class LazyGroup(click.Group):
             command = getattr(import_module(f"meshproof.cli.commands.{module}"), identifier)
             for each in command.commands.values() if isinstance(command, click.Group) else [command]:
                 if _SUITE not in each.params:
-                    each.params.append(_SUITE)
+                    each.params += [_SUITE, _LOG_LEVEL]
         return name, command, remaining
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -102,6 +131,7 @@ class LazyGroup(click.Group):
 
 @click.group(
     cls=LazyGroup,
+    params=[_LOG_LEVEL],
     commands=[click.Command(name, short_help=text) for section in COMMANDS.values() for name, text in section.items()],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120, "show_default": True},
 )
@@ -111,7 +141,7 @@ def cli() -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code: 4 for a usage or environment error, as in pytest; 130 after Ctrl-C."""
+    """Run one command and return its exit code: 3 for a bug, 4 for a usage or environment error, 130 after Ctrl-C."""
     try:
         return int(cli.main(arguments, prog_name="meshproof", standalone_mode=False) or 0)
     except click.UsageError as error:
@@ -120,13 +150,32 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except ProvisionError as error:
         click.echo(error, err=True)
         return error.exit_code
-    except (ReportError, SuiteError) as error:
-        click.echo(error, err=True)
+    except MeshproofError as error:
+        click.echo(redact(str(error)), err=True)
         return ProvisionError.exit_code
     except OSError as error:
         if error.filename is None:
-            raise
-        click.echo(f"{error.filename}: {error.strerror}; check the path and its permissions", err=True)
+            click.echo(redact(str(error)), err=True)
+        else:
+            click.echo(f"{error.filename}: {error.strerror}; check the path and its permissions", err=True)
         return ProvisionError.exit_code
     except click.Abort:
         return 130
+    except Exception as error:
+        _report_crash(error)
+        return EXIT_BUG
+
+
+def _report_crash(error: Exception) -> None:
+    """Write the traceback to a temporary file, because a command has no run folder. If that fails, print it."""
+    from meshproof.storage.run_log import log_to_stream
+
+    try:
+        descriptor, path = tempfile.mkstemp(prefix="meshproof-", suffix=".log")
+        with os.fdopen(descriptor, "w", encoding="utf-8") as file, log_to_stream(file, "info"):
+            log.info("meshproof %s: %s", VERSION, shlex.join(sys.argv[1:]))
+            summary = report_bug("the command", error)
+        click.echo(f"{summary}\n  remedy    report it, with the traceback in {path}", err=True)
+    except OSError:
+        with log_to_stream(sys.stderr, "error"):
+            report_bug("the command", error)

@@ -13,6 +13,9 @@ from meshproof.model.suites import added_suites
 
 _PACKAGE = Path(__file__).parents[1]
 
+LOG_LEVEL = "meshproof.log_level"
+"""The key of --log-level in `click.Context.meta`."""
+
 PASS_THROUGH = {"ignore_unknown_options": True}
 
 REPORT_OPTIONS = (
@@ -69,6 +72,8 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
     # pytest would load the conftest.py of every folder above an added suite, which belongs to other tests.
     command += ["--noconftest", "-p", "meshproof.fixtures.plugin", "--brief"]
     command += [f"--suite={folder}" for folder in added_suites()]
+    if (context := click.get_current_context(silent=True)) and LOG_LEVEL in context.meta:
+        command.append(f"--log-level={context.meta[LOG_LEVEL]}")
     for name, given in options.items():
         flag = f"--{name.replace('_', '-')}"
         values = given if isinstance(given, tuple) else (given,)

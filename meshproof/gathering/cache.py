@@ -16,6 +16,8 @@ from typing import Any
 
 from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
 from meshproof.gathering.source import Source
+from meshproof.logs import ignore_errors, log, timed
+from meshproof.model.bugs import as_inconclusive
 from meshproof.model.catalogue import Catalogue
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Fleet
@@ -93,15 +95,20 @@ class FactCache:
         marker = self._folder / f"{family}{GATHERING}"
         marker.touch()
         try:
-            facts = self._observe(family)
+            with timed(f"gather {family} facts"):
+                facts = self._observe(family)
         except Exception as error:
             self._raise_if_cancelled()
-            prefix = "" if isinstance(error, RequirementInconclusive) else f"cannot gather {family} facts: "
-            write_failure(self._failure_file(family), prefix + (str(error) or type(error).__name__), error)
+            failure = as_inconclusive(
+                error, component=f"the {family} observer", context=f"cannot gather {family} facts"
+            )
+            write_failure(self._failure_file(family), str(failure), failure)
             return
         finally:
             marker.unlink()
         self._raise_if_cancelled()
+        for gap in getattr(facts, "gaps", ()):
+            log.info("gap in the %s facts: %s", family, gap)
         write_facts(self.file(family), facts)
         self._loaded[family] = facts
 
@@ -180,7 +187,7 @@ class Prefetch:
 
     def _gather(self, family: str, lock: ExitStack) -> None:
         # The cache records an observer's error. After any other, such as a full disk, a check retries and reports it.
-        with lock, suppress(Exception):
+        with lock, ignore_errors(f"prefetching the {family} facts", Exception):
             self._facts.await_predecessors(family)
             start = time.monotonic()
             self._facts.gather(family)

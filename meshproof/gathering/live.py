@@ -7,16 +7,19 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TypeVar
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
+from meshproof.gathering.leftovers import leftover_databases, leftover_objects
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors, log
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, Policies
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
 from meshproof.probes import preflight
 from meshproof.probes.observers.observer import families, observe
@@ -36,6 +39,7 @@ from meshproof.storage.facts import facts_file, read_facts
 from meshproof.storage.files import write_json, write_text
 from meshproof.storage.locks import hold_pod_ip_lock
 from meshproof.storage.run_folder import ENVIRONMENT, Run
+from meshproof.storage.run_log import read_events
 from meshproof.storage.selection import read_selection
 from meshproof.storage.serialization import from_json, to_json
 
@@ -69,6 +73,7 @@ class LiveSource:
         self._outage_time = outage_time
         self._undo: list[Callable[[], object]] = []
         self._journals: list[Journal] = []
+        self._leftovers: list[str] = []
         self._up: Fleet | None = None
         self._heal: Callable[[], object] = tuple
         self._clusters: Clusters | None = None
@@ -117,10 +122,11 @@ class LiveSource:
         undo, self._undo = ([], []) if self._keep else (self._undo, [])
         errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
-        for step in (self._heal, *reversed(undo)):
+        for step in (self._heal, *reversed(undo), partial(self._find_leftovers, run, self._up)):
             try:
                 step()
             except (Exception, KeyboardInterrupt) as error:
+                log.error("a step of the teardown failed", exc_info=error)
                 errors.append(error)
         if self._clusters is not None:
             run.retries.mkdir(exist_ok=True)
@@ -141,13 +147,22 @@ class LiveSource:
         self.provider.down(fleet)
         self._up = None
 
+    def _find_leftovers(self, run: Run, fleet: Fleet | None) -> None:
+        if fleet is None or _is_deleted(fleet):
+            return
+        events = read_events(run, ResourceEvent)
+        self._leftovers = list(leftover_databases(events))
+        if self._clusters is not None and not self._keep:
+            self._leftovers += leftover_objects(events, self._clusters)
+
     def left_behind(self) -> Iterator[str]:
-        """Describe the outages, probe pods and machines that remain after `close`."""
+        """Describe the outages, objects, databases and machines that remain after `close`."""
         for journal in self._journals:
             with suppress(OutageError):  # `close` has reported an unreadable journal
                 if (entry := journal.read()) and not entry.has_other_live_owner:
                     regions = ", ".join(dict.fromkeys(rollback.region for rollback in entry.rollbacks))
                     yield f"{entry.outage} (in {regions}); run `meshproof heal {entry.environment}`"
+        yield from self._leftovers
         if (fleet := self._up) and fleet.state_dir:
             command = f"lab down {Path(fleet.state_dir).name}" if fleet.provider == "lab" else "down FILE"
             yield f"{fleet.plan.name}, with its state in {fleet.state_dir}; run `meshproof {command}`"
@@ -215,7 +230,7 @@ class LiveSource:
 
             def remove() -> None:
                 deploy.remove(clusters, deployed)
-                with suppress(OSError):
+                with ignore_errors("deleting the journal of the probe pods", OSError):
                     journal.path.unlink()
 
             self._undo.append(remove)
@@ -224,6 +239,11 @@ class LiveSource:
             # If the environment itself failed, report that instead of the resulting API error.
             environment_error = environment_ready.exception() if environment_ready.done() else None
             raise environment_error or ProvisionError(str(error), where=self.environment) from error
+
+
+def _is_deleted(fleet: Fleet) -> bool:
+    """Return whether the provider has deleted the clusters that it created, and with them their kubeconfigs."""
+    return bool(fleet.state_dir) and not any(Path(handle.kubeconfig).exists() for handle in fleet.clusters)
 
 
 def _gathered(run: Run, family: str, kind: type[F]) -> F | None:
@@ -237,13 +257,13 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
     Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
     """
     for earlier in run_journals(fleet):
-        with suppress(OutageError):
+        with ignore_errors("deleting the probe pods of a killed run", OutageError):
             earlier.heal_abandoned()
     journal = run_journal(fleet, run)
     rollbacks = tuple(
         DeleteProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters
     )
-    with suppress(OutageError):
+    with ignore_errors("journaling the probe pods", OutageError):
         journal.write(fleet.plan.name, f"probe pods of run {run}", rollbacks)
     return journal
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering.source import Source
-from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.errors import MeshproofError, RequirementInconclusive
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
 from meshproof.provision.progress import Progress
@@ -18,7 +18,7 @@ from meshproof.storage.run_folder import Run
 from meshproof.storage.serialization import from_json, to_json
 
 
-class RecordingError(Exception):
+class RecordingError(MeshproofError):
     """A recording is missing, modified or in an unsupported format."""
 
 

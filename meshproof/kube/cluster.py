@@ -11,6 +11,7 @@ from datetime import timedelta
 from functools import partial
 from http import HTTPStatus
 from typing import Any, TypeAlias
+from urllib.parse import urlencode
 
 from urllib3 import BaseHTTPResponse
 from urllib3.exceptions import HTTPError, ProtocolError, ReadTimeoutError, SSLError
@@ -25,11 +26,13 @@ from meshproof.kube.errors import (
     PodGone,
     suppress_status,
 )
-from meshproof.kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, run_to_completion
+from meshproof.kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, describe_command, run_to_completion
 from meshproof.kube.multiplex import MultiplexedStream
 from meshproof.kube.retries import RequestPolicy
 from meshproof.kube.transport import Transport, retry_after, status_message
+from meshproof.logs import ignore_errors, log_unparsed, timed
 from meshproof.model.fleet import ClusterHandle
+from meshproof.model.resources import KubeResource, creating, record_deletion
 
 KubeObject: TypeAlias = dict[str, Any]
 
@@ -46,6 +49,14 @@ REVIEW_GROUPS = ("/apis/authentication.k8s.io/", "/apis/authorization.k8s.io/")
 """A POST to these asks a question and stores nothing."""
 
 SEVERAL_CONTAINERS = re.compile(r"a container name must be specified .*choose one of: \[([^\s\]]+)")
+
+
+def _is_read_only(method: str, path: str, query: Mapping[str, str]) -> bool:
+    return method == "GET" or "dryRun" in query or path.startswith(REVIEW_GROUPS)
+
+
+def _is_refusal(error: BaseException) -> bool:
+    return isinstance(error, ApiError) and not error.transient
 
 
 class Cluster:
@@ -109,9 +120,14 @@ class Cluster:
         return False
 
     def create(self, path: str, body: KubeObject, **query: str) -> KubeObject:
-        """Create an object in that collection."""
+        """Create an object in that collection. If it outlives the run, the summary names it."""
         self._raise_if_cancelled()
-        return self._request("POST", path, query, body)
+        metadata = body.get("metadata", {})
+        if _is_read_only("POST", path, query) or "name" not in metadata or body.get("kind") == "Eviction":
+            return self._request("POST", path, query, body)
+        owners = tuple(owner["name"] for owner in metadata.get("ownerReferences", ()))
+        with creating(KubeResource(self.region, f"{path}/{metadata['name']}", owners), is_refusal=_is_refusal):
+            return self._request("POST", path, query, body)
 
     def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:
         """Replace the object at that path."""
@@ -128,6 +144,7 @@ class Cluster:
             options["gracePeriodSeconds"] = grace_seconds
         with suppress_status(HTTPStatus.NOT_FOUND):
             self._request("DELETE", path, {}, options)
+        record_deletion(KubeResource(self.region, path))
 
     def text(self, path: str, **query: str) -> str:
         """Read a container log.
@@ -164,7 +181,11 @@ class Cluster:
         while (remaining := deadline - time.monotonic()) > 0:
             query |= {"watch": "true", "resourceVersion": since, "timeoutSeconds": str(int(remaining) + 1)}
             response = self.policy.call(partial(self._send, "GET", path, query, None, stream_for=remaining))
-            with self._api_errors(f"watch {path}"), suppress(ReadTimeoutError, ProtocolError), response:
+            with (
+                self._api_errors(f"watch {path}"),
+                ignore_errors(f"watching {path}", ReadTimeoutError, ProtocolError),
+                response,
+            ):
                 for event in map(json.loads, filter(bytes.strip, response)):
                     resource = event["object"]
                     if event["type"] == "ERROR":
@@ -180,10 +201,11 @@ class Cluster:
             with suppress(ValueError):
                 if isinstance(document := json.loads(data), dict):
                     return document
+            if b'"metadata"' not in data and "/secrets" not in path:  # a proxy's page, and no part of an object
+                log_unparsed("the API server", data, f"{self.region} {method} {path}: not a JSON object")
             raise ApiError(self.region, f"{method} {path}", 0, "the response is not a JSON object")
 
-        read_only = method == "GET" or "dryRun" in query or path.startswith(REVIEW_GROUPS)
-        return self.policy.call(attempt, read_only=read_only)
+        return self.policy.call(attempt, read_only=_is_read_only(method, path, query))
 
     def _send(
         self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream_for: float = 0
@@ -191,12 +213,18 @@ class Cluster:
         """Send one request. The body of a successful response that streams for some seconds is left unread."""
         seconds = self.policy.timeout.total_seconds()
         timeout = seconds / 3, seconds + stream_for
-        with self._api_errors(f"{method} {path}"):
+        action = f"{self.region} {method} {path}?{urlencode(query, safe='/=,')}".removesuffix("?")
+        with (
+            timed(action, change=not _is_read_only(method, path, query)) as entry,
+            self._api_errors(f"{method} {path}"),
+        ):
             response = self._transport.request(method, path, query, body, timeout=timeout, stream=bool(stream_for))
-            if response.status >= HTTPStatus.MULTIPLE_CHOICES:
-                reason, delay = status_message(response.data), retry_after(response.headers)
-                raise ApiError(self.region, f"{method} {path}", response.status, reason, delay)
-        return response
+            entry.result = str(response.status)
+            if response.status < HTTPStatus.MULTIPLE_CHOICES:
+                return response
+            reason = status_message(response.data)
+            entry.result += f" {reason}"
+        raise ApiError(self.region, f"{method} {path}", response.status, reason, retry_after(response.headers))
 
     @contextmanager
     def _api_errors(self, request: str) -> Iterator[None]:
@@ -234,7 +262,11 @@ class Cluster:
             ExecFailed: the stream could not be opened, or broke; or see `run_to_completion`.
         """
         run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, on_stdout=on_stdout)
-        return self.policy.call(partial(run_to_completion, f"{self.region}/{pod}", command, run), read_only=read_only)
+        attempt = partial(run_to_completion, f"{self.region}/{pod}", command, run)
+        with timed(f"{self.region} exec {namespace}/{pod} {describe_command(command)}", change=not read_only) as entry:
+            result = self.policy.call(attempt, read_only=read_only)
+            entry.result = result.summary
+        return result
 
     def _exec(
         self,
@@ -291,7 +323,8 @@ class Cluster:
             with self._execs, self._exec_errors(namespace, pod, timedelta(0)) as (path, deadline):
                 return self._open(path, command, deadline, container)
 
-        return self.policy.call(attempt)
+        with timed(f"{self.region} exec stream {namespace}/{pod} {describe_command(command)}"):
+            return self.policy.call(attempt)
 
     def _stream_to(self, namespace: str, pod: str) -> MultiplexedStream:
         with self._streams_lock:

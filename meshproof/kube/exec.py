@@ -4,7 +4,7 @@ import json
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 import websocket
 
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed, KubeconfigError
+from meshproof.kube.redaction import redact
 from meshproof.kube.transport import Transport, retry_after, status_message
 
 StdoutHandler: TypeAlias = Callable[[bytes], bytes]
@@ -33,6 +34,11 @@ class ExecResult:
     exit_code: int
     stdout: bytes
     stderr: bytes
+
+    @property
+    def summary(self) -> str:
+        """The exit code and the size of the output, for the log."""
+        return f"exit code {self.exit_code}, {len(self.stdout)} bytes"
 
 
 class ExecStream:
@@ -113,6 +119,12 @@ class ExecStream:
         with _timeout(deadline) as seconds:
             self._socket.settimeout(seconds)
             return operation(*arguments)
+
+
+def describe_command(command: Sequence[str]) -> str:
+    """Return a command on one line, for the log. A long one keeps its end: scripts begin with shared functions."""
+    line = " ".join(redact(" ".join(command)).split())
+    return f"`{line}`" if len(line) <= 160 else f"`{line[:30]} ... {line[-125:]}`"
 
 
 def deadline_in(duration: timedelta) -> float:

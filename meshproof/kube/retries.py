@@ -12,6 +12,7 @@ from tenacity import RetryCallState, Retrying, wait_exponential, wait_random
 from meshproof.kube.errors import ApiUnreachable, RequestError
 from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT
 from meshproof.model.verdict import GapReason
+from meshproof.polling import log_retry
 
 T = TypeVar("T")
 
@@ -69,7 +70,7 @@ class RequestPolicy:
             error.gap_reason = None if retry else GapReason.UNOBSERVED
             return retry
 
-        return Retrying(retry=should_retry, wait=_delay)(attempt)
+        return Retrying(retry=should_retry, wait=_delay, before_sleep=log_retry)(attempt)
 
 
 def _error_of(state: RetryCallState) -> BaseException | None:

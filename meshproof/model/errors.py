@@ -1,9 +1,13 @@
-"""Exceptions that end a check as violated or inconclusive."""
+"""The base class of expected errors, and the exceptions that end a check as violated or inconclusive."""
 
 from meshproof.model.verdict import GapReason
 
 
-class ObservationError(Exception):
+class MeshproofError(Exception):
+    """An expected failure, with a message for the user. Other exceptions are bugs: see `meshproof.model.bugs`."""
+
+
+class ObservationError(MeshproofError):
     """Something could not be observed. The gap or verdict that results takes over `gap_reason`."""
 
     def __init__(self, message: str = "", gap_reason: GapReason | None = None) -> None:
@@ -11,7 +15,7 @@ class ObservationError(Exception):
         self.gap_reason = gap_reason
 
 
-class RequirementViolated(AssertionError):  # noqa: N818 - named for the verdict, like its siblings
+class RequirementViolated(MeshproofError, AssertionError):  # noqa: N818 - named for the verdict, like its siblings
     """A requirement is violated."""
 
 

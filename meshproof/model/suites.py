@@ -8,13 +8,15 @@ from importlib.util import module_from_spec
 from pathlib import Path
 from types import ModuleType
 
+from meshproof.model.errors import MeshproofError
+
 SUITES = Path(__file__).parents[1] / "suites"
 PACKAGE = "meshproof.suites"
 
 _added: dict[str, Path] = {}
 
 
-class SuiteError(ValueError):
+class SuiteError(MeshproofError, ValueError):
     """A suite cannot be added or imported."""
 
 

@@ -33,6 +33,8 @@ class GapReason(str, Enum):
     """An API or exec request failed despite retries, which says nothing about the network under test."""
     UNRECORDED = "unrecorded"
     """A replay needs facts that its recording lacks."""
+    BUG = "bug"
+    """An observer, a scenario or a check raised an unexpected exception. run.log has the traceback."""
 
 
 @dataclass(frozen=True)

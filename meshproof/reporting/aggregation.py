@@ -100,6 +100,11 @@ class RequirementResult:
         return check is not None and check.gap_reason is GapReason.UNOBSERVED
 
     @property
+    def bug(self) -> bool:
+        """Whether it is inconclusive because of a bug."""
+        return self.verdict is Outcome.INCONCLUSIVE and any(check.gap_reason is GapReason.BUG for check in self.checks)
+
+    @property
     def evidence(self) -> tuple[EvidenceRecord, ...]:
         """The distinct evidence files of its checks."""
         return tuple(dict.fromkeys(record for check in self.checks for record in check.evidence))

@@ -5,7 +5,6 @@ import os
 import platform
 import subprocess
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
@@ -16,6 +15,7 @@ from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.routing.expected import is_reflector, planned_nodes
 from meshproof.kube.redaction import redact
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     Addressing,
     Components,
@@ -69,6 +69,7 @@ class Report:
         replay: the origin of the facts; None for a live run.
         command: the command line.
         left_behind: what the run did not remove, and how to remove it.
+        bugs: the unexpected exceptions, one line each.
     """
 
     run: Run
@@ -80,6 +81,7 @@ class Report:
     replay: Provenance | None = None
     command: str = ""
     left_behind: tuple[str, ...] = ()
+    bugs: tuple[str, ...] = ()
 
     @property
     def headline(self) -> str:
@@ -139,6 +141,7 @@ def _data(report: Report) -> dict[str, Any]:
             "user": f"{_user()}@{platform.node()}",
             "problem": report.problem,
             "left_behind": report.left_behind,
+            "bugs": report.bugs,
         },
         "gate": {
             "result": gate.result(report.exit_code),
@@ -221,6 +224,7 @@ def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord])
         objects=row.objects,
         follows_from=row.follows_from,
         unobserved=row.unobserved,
+        bug=row.bug,
         tests=tuple(CheckEntry.model_validate(check, from_attributes=True) for check in row.checks),
         evidence=(*row.evidence, *plan),
     )
@@ -260,7 +264,8 @@ def contradictions_of(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
         found += find_contradictions(fleet.plan, observed)
     if _gathered(run, "policies", "enforcement"):
         policies = read_family(run, "policies", Policies((), ()))
-        with suppress(ValueError, TypeError, LookupError):  # NET-POL-022 reports invalid policy objects
+        # NET-POL-022 reports invalid policy objects.
+        with ignore_errors("comparing policies with probes", ValueError, TypeError, LookupError):
             found += find_disagreements(fleet.plan, policies, read_family(run, "enforcement", Enforcement((), ())))
     return tuple(found)
 

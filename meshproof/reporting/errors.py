@@ -4,10 +4,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from meshproof.model.errors import MeshproofError
 from meshproof.storage.files import describe_write_error
 
 
-class ReportError(Exception):
+class ReportError(MeshproofError):
     """A run folder cannot be read, or a report cannot be written. The message says where, why and what to do."""
 
 

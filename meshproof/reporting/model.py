@@ -51,6 +51,7 @@ class RunInfo(_Model):
     user: str = Field(description="USER@HOST of the runner.")
     problem: str | None = Field(description="An error of the run itself, such as a failed setup or an interruption.")
     left_behind: tuple[str, ...] = Field(default=(), description="What the run did not remove, and how to remove it.")
+    bugs: tuple[str, ...] = Field(default=(), description="Unexpected exceptions. run.log has their tracebacks.")
 
 
 class GateInfo(_Model):
@@ -138,6 +139,7 @@ class RequirementEntry(_Model):
     objects: tuple[str, ...] = Field(description="The subjects of all findings, as a waiver must name them.")
     follows_from: tuple[str, ...] = Field(description="Violated requirements that can explain it, lowest layer first.")
     unobserved: bool = Field(default=False, description="Inconclusive because an API request or exec failed.")
+    bug: bool = Field(default=False, description="Inconclusive because of a bug; see `run.bugs`.")
     tests: tuple[CheckEntry, ...]
     evidence: tuple[EvidenceRecord, ...]
 

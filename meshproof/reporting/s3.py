@@ -6,6 +6,7 @@ from pathlib import Path
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.redaction import redact
+from meshproof.logs import timed
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.integrity import ALLURE_PAGE, CHECKSUMS, SIGNATURE, verify_checksums
 from meshproof.reporting.loader import load_run
@@ -31,7 +32,10 @@ def upload_run(folder: Path, url: str) -> str:
 
     def put(name: str) -> None:
         media_type = MEDIA_TYPES.get(Path(name).suffix) or mimetypes.guess_type(name)[0] or "text/plain"
-        client.put_object(Bucket=bucket, Key=prefix + name, Body=(folder / name).read_bytes(), ContentType=media_type)
+        with timed(f"upload s3://{bucket}/{prefix}{name}", change=True):
+            client.put_object(
+                Bucket=bucket, Key=prefix + name, Body=(folder / name).read_bytes(), ContentType=media_type
+            )
 
     try:
         client = boto3.session.Session().client("s3", config=Config(connect_timeout=10, retries={"mode": "standard"}))

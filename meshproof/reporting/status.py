@@ -93,6 +93,7 @@ def header_fields(compliance: Compliance) -> dict[str, str]:
         "Scope": _scope(compliance.gate),
         "Filters": " ".join(compliance.gate.filters),
         "Exit code": str(run.exit),
+        "Bugs (see run.log)": "; ".join(run.bugs),
         "Left behind": "; ".join(run.left_behind),
     }
     return {label: str(value) for label, value in fields.items() if value}

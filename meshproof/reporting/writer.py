@@ -1,6 +1,6 @@
 """Render the reports of a run and write them together."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from hashlib import sha256
 from pathlib import Path
 
@@ -32,7 +32,13 @@ def write_reports(run: FinishedRun, junit: Path | None = JUNIT, allure: Path | N
     An absolute `junit` or `allure` gets a copy of what is in the run folder; None omits that report.
     """
     with write_errors(run.folder):
-        files = _render(run, junit, allure)
+        write_results(run, _render(run, junit, allure))
+
+
+def write_results(run: FinishedRun, reports: Mapping[Path, bytes]) -> None:
+    """Write rendered reports, compliance.json and SHA256SUMS or, on a ReportError, nothing."""
+    with write_errors(run.folder):
+        files = dict(reports)
         # Last, because it marks the run as finished.
         files[run.folder / COMPLIANCE_JSON] = f"{run.compliance.model_dump_json(indent=2)}\n".encode()
         _write({run.folder / CHECKSUMS: render_checksums(run.folder, files), **files})

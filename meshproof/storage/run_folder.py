@@ -62,6 +62,16 @@ class Run:
         return self.folder / "retries"
 
     @property
+    def log(self) -> Path:
+        """The log of all processes."""
+        return self.folder / "run.log"
+
+    @property
+    def events(self) -> Path:
+        """The log records that the summary needs, as JSON lines: bugs, and created and deleted resources."""
+        return self.folder / "events.jsonl"
+
+    @property
     def display_path(self) -> str:
         """The relative or absolute path of the folder, whichever is shorter."""
         return min(os.path.relpath(self.folder), str(self.folder), key=len)

@@ -3,12 +3,13 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from meshproof.model.errors import MeshproofError
 from meshproof.model.fleet import Capability
 from meshproof.storage.run_folder import Run
 from meshproof.storage.serialization import from_json
 
 
-class SelectionError(Exception):
+class SelectionError(MeshproofError):
     """The collected checks cannot run."""
 
 

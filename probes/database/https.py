@@ -13,6 +13,7 @@ from itertools import product
 
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.concurrency import map_concurrently
+from meshproof.logs import timed
 from meshproof.model.facts import HealthResponse
 from meshproof.probes.database.interface import Dialer
 
@@ -66,9 +67,11 @@ def https_get(
     connection: _ForwardedConnection | None = None
     try:
         connection = _ForwardedConnection(host, dialer.forward(region, host, port), _client_context(ca_file), timeout_s)
-        connection.request("GET", path, headers={"Host": f"{host}:{port}", "Connection": "close"})
-        response = connection.getresponse()
-        body = response.read(MAX_BODY_BYTES)
+        with timed(f"{region} GET https://{host}:{port}{path}") as entry:
+            connection.request("GET", path, headers={"Host": f"{host}:{port}", "Connection": "close"})
+            response = connection.getresponse()
+            body = response.read(MAX_BODY_BYTES)
+            entry.result = str(response.status)
         return HttpsResponse(response.status, body, "", _parse_date(response.headers.get("Date")))
     except TimeoutError:
         return _failure(f"no response within {timeout_s:g} s")

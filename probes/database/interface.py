@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Protocol
 
 from meshproof.analysis.formation.refusals import with_sqlstate
+from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import OperationResult, OperationType
@@ -123,7 +124,7 @@ class DatabaseAdapter(Protocol):
         """Close all connections and tunnels."""
 
 
-class DatabaseError(Exception):
+class DatabaseError(MeshproofError):
     """A request other than a workload operation failed. `code` is the SQLSTATE, which the text repeats, or ""."""
 
     def __init__(self, message: str, code: str = "") -> None:

@@ -2,11 +2,11 @@
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 
 from meshproof.analysis.formation.members import PlannedMember, database_of, region_members
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors
 from meshproof.model.plan import Plan
 
 
@@ -46,7 +46,7 @@ class MemberCache:
         """Start listing a region's pods, unless that is in progress. After an error the last names remain."""
 
         def refresh() -> None:
-            with suppress(ProbeError):
+            with ignore_errors(f"listing the database pods of {region}", ProbeError):
                 self._refresh(region)
 
         if region not in self._threads or not self._threads[region].is_alive():

@@ -21,6 +21,7 @@ from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, PGconn, PollingS
 from meshproof.analysis.formation.refusals import THROTTLED
 from meshproof.analysis.history.outcome import SqlFailure, classify_result
 from meshproof.kube.redaction import register
+from meshproof.logs import timed
 from meshproof.model.facts.operation import MISMATCH, READS, OperationResult, OperationType
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
@@ -47,6 +48,9 @@ _LOGIN_ERRORS = {
     "08004": r"\b(FATAL|ERROR): ",
 }
 """The SQLSTATE of a failed login by its message, because libpq reports none. The last is any other rejection."""
+
+_LITERAL = re.compile(r"'(?:[^']|'')*'|\b\d+\b")
+_DDL = ("CREATE", "ALTER", "DROP")
 
 
 def login_parameters(access: DatabaseAccess) -> dict[str, str]:
@@ -96,7 +100,8 @@ def open_connection(
     conninfo = make_conninfo(**parameters, host=host, hostaddr=address, port=port)
     try:
         connecting = _connect(conninfo)
-        pgconn = waiting.wait_conn(connecting, interval=INTERRUPT_INTERVAL_S, timeout=max(0.0, deadline - started))
+        with timed(f"SQL connect to {host}"):
+            pgconn = waiting.wait_conn(connecting, interval=INTERRUPT_INTERVAL_S, timeout=max(0.0, deadline - started))
     except psycopg.Error as error:
         if time.monotonic() >= deadline:
             raise SessionError(f"{host}: no connection within {deadline - started:.1f} s") from error
@@ -170,13 +175,15 @@ class SqlSession:
 
     def _execute(self, text: str, values: tuple[Any, ...], within: timedelta) -> tuple[list[str], Rows]:
         self._connection.deadline = time.monotonic() + within.total_seconds()
-        try:
-            cursor = self._connection.execute(text, values or None)
-            names = [column.name for column in cursor.description or ()]
-            return names, cursor.fetchall() if names else []
-        except psycopg.Error as error:
-            problem = self._classify_error(error)
-            raise DatabaseError(problem.message, problem.code) from error
+        statement = " ".join(_LITERAL.sub("?", text).split())
+        with timed(f"SQL on {self.node or 'a new session'} `{statement}`", change=statement.startswith(_DDL)):
+            try:
+                cursor = self._connection.execute(text, values or None)
+                names = [column.name for column in cursor.description or ()]
+                return names, cursor.fetchall() if names else []
+            except psycopg.Error as error:
+                problem = self._classify_error(error)
+                raise DatabaseError(problem.message, problem.code) from error
 
     def discard(self, text: str, *, within: timedelta) -> OperationResponse:
         """Run a query and drop each row undecoded. Keep only the SQLSTATE of an error, whose text may hold data."""

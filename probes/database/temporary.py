@@ -3,7 +3,13 @@
 import re
 import secrets
 import time
+from contextlib import AbstractContextManager
 from datetime import timedelta
+
+from meshproof.analysis.history.outcome import SqlFailure, classify_result
+from meshproof.model import resources
+from meshproof.model.facts import OperationResult
+from meshproof.probes.database.interface import DatabaseError
 
 MAX_AGE = timedelta(days=1)
 """No run lasts this long, so an older database was left by one that was killed."""
@@ -14,6 +20,22 @@ _NAME = re.compile(r"meshproof_tmp_(\d{10})_[0-9a-f]{16}")
 def unique_name() -> str:
     """Return meshproof_tmp_UNIXTIME_RANDOM."""
     return f"meshproof_tmp_{int(time.time()):010}_{secrets.token_hex(8)}"
+
+
+def creating(name: str) -> AbstractContextManager[None]:
+    """Return the context for CREATE DATABASE. The summary of the run names the database unless `dropped` follows."""
+    return resources.creating(resources.SqlDatabase(name), is_refusal=_is_refusal)
+
+
+def dropped(name: str) -> None:
+    """Record that DROP DATABASE succeeded."""
+    resources.record_deletion(resources.SqlDatabase(name))
+
+
+def _is_refusal(error: BaseException) -> bool:
+    if not isinstance(error, DatabaseError):
+        return False
+    return classify_result(SqlFailure(error.code, str(error)), read=False) is OperationResult.FAILED
 
 
 def is_temporary(name: str) -> bool:

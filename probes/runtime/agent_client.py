@@ -12,6 +12,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.kube.exec import ExecResult, StdoutHandler
 from meshproof.kube.retries import RequestPolicy
+from meshproof.logs import log_unparsed, timed
 from meshproof.probes.runtime.agent_bundle import COMMAND, agent_program, framed
 from meshproof.probes.runtime.probe_pods import ProbePod
 
@@ -110,7 +111,12 @@ def run_agent(
         attempts += 1
         return read_result(pod, execute(within=within, **options))
 
-    result = cluster.policy.call(attempt, read_only=idempotent)
+    names = ", ".join(dict.fromkeys(operation["op"] for operation in operations))
+    place = f"{cluster.region} agent {namespace}/{pod}" if isinstance(cluster, Cluster) else f"agent {pod}"
+    with timed(f"{place} {names}") as entry:
+        result = cluster.policy.call(attempt, read_only=idempotent)
+        errors = [each["error"] for each in result["operations"] if each.get("error")]
+        entry.result = result["control_failure"] or "; ".join(errors) or "ok"
     return AgentRun(tuple(result["operations"]), result["control_failure"], attempts - 1)
 
 
@@ -160,6 +166,7 @@ def read_result(pod: str, completed: ExecResult) -> dict[str, Any]:
     """Parse the last result on stdout. Raises ExecFailed if it is missing or truncated, AgentCrashed after an error."""
     stderr = completed.stderr[-800:].decode("utf-8", "replace").strip()
     if completed.exit_code:
+        log_unparsed("the agent", completed.stderr, f"{pod}: exit code {completed.exit_code}")
         kind = ExecFailed if completed.exit_code > SIGNALLED else AgentCrashed
         raise kind(f"{pod}: the agent exited with code {completed.exit_code}: {stderr or 'no error output'}")
     _before, mark, rest = completed.stdout.rpartition(RESULT_MARK)

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import CloudNetworks, Gap, Policies
 from meshproof.model.fleet import Fleet
 
@@ -24,7 +25,7 @@ def raise_open_file_limit() -> None:
     for wanted in (10_240, 65_536):  # macOS may reject the second, whatever the hard limit
         limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
         if soft != resource.RLIM_INFINITY and soft < limit:
-            with suppress(OSError, ValueError):
+            with ignore_errors("raising the limit of open files", OSError, ValueError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 

@@ -8,7 +8,6 @@ import hashlib
 import re
 from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -24,6 +23,7 @@ from meshproof.kube.labels import RUN as RUN
 from meshproof.kube.nodes import is_leaving, is_new, list_nodes
 from meshproof.kube.pods import explained_refusal, pull_failure, with_settings
 from meshproof.kube.transport import IDLE_CONNECTIONS
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import NodeKey
@@ -78,7 +78,7 @@ def deploy(clusters: Clusters, per_node: int = 1) -> ProbeSet:
     try:
         return wait_ready(clusters, probe_set)
     except BaseException:
-        with suppress(ProbeError):  # report the original error
+        with ignore_errors("deleting the probe pods", ProbeError):  # report the original error
             remove(clusters, probe_set)
         raise
 
@@ -120,7 +120,7 @@ def create_probe_pods(
         run, clusters.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl
     )
     if not created and only is None:
-        with suppress(ProbeError):
+        with ignore_errors("deleting the probe pods", ProbeError):
             remove(clusters, probe_set)
         raise ProbeError("no probe pod could be created anywhere: " + (gaps[0].error if gaps else "there is no node"))
     return probe_set

@@ -17,8 +17,9 @@ from pathlib import PurePath
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
-from meshproof.kube.exec import ExecResult, StdoutHandler, run_to_completion
+from meshproof.kube.exec import ExecResult, StdoutHandler, describe_command, run_to_completion
 from meshproof.kube.retries import RequestPolicy
+from meshproof.logs import timed
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.fleet import Fleet, VantageKind, VantagePoint
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, run_agent
@@ -55,9 +56,12 @@ def run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes = b"", wit
         ExecFailed: the prefix cannot be executed, `ssh` failed, or the output is incomplete.
         DeadlineExceeded: it took longer than `within`, connecting included.
     """
-    return run_to_completion(
-        vantage_point.name, argv, lambda command: _run(vantage_point, command, stdin=stdin, within=within)
-    )
+    with timed(f"vantage point {vantage_point.name} {describe_command(argv)}") as entry:
+        result = run_to_completion(
+            vantage_point.name, argv, lambda command: _run(vantage_point, command, stdin=stdin, within=within)
+        )
+        entry.result = result.summary
+    return result
 
 
 def _run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes, within: timedelta) -> ExecResult:

@@ -1,10 +1,10 @@
 """Read VPCs, routes, gateways, peerings, security groups and instances from AWS."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 from meshproof.concurrency import map_concurrently
+from meshproof.logs import ignore_errors, timed
 from meshproof.provision.cloud.aws_facts import COMMANDS, GATEWAY_COMMANDS, TRANSIT_ROUTES
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import missing_extra
@@ -61,7 +61,8 @@ def _query_region(client: Any) -> dict[str, list[Any]]:
 
 
 def _describe(client: Any, kind: str, command: str) -> list[Any]:
-    return [item for page in client.get_paginator(command.replace("-", "_")).paginate() for item in page[kind]]
+    with timed(f"AWS {client.meta.region_name} {command}"):
+        return [item for page in client.get_paginator(command.replace("-", "_")).paginate() for item in page[kind]]
 
 
 def _query_gateways(client: Any, tables: list[Any]) -> dict[str, list[Any]]:
@@ -69,11 +70,11 @@ def _query_gateways(client: Any, tables: list[Any]) -> dict[str, list[Any]]:
     resources: dict[str, list[Any]] = {TRANSIT_ROUTES: []}
     for key, (kind, command) in GATEWAY_COMMANDS.items():
         if any(route.get(key) for table in tables for route in table["Routes"]):
-            with suppress(ClientError):
+            with ignore_errors(f"reading {kind}", ClientError):
                 resources[kind] = _describe(client, kind, command)
     associations = (each.get("Association", {}) for each in resources.get("TransitGatewayAttachments", ()))
     for table in sorted({each.get("TransitGatewayRouteTableId") for each in associations} - {None}):
-        with suppress(ClientError):
+        with ignore_errors(f"reading the routes of {table}", ClientError), timed(f"AWS search routes of {table}"):
             response = client.search_transit_gateway_routes(
                 TransitGatewayRouteTableId=table, Filters=[{"Name": "state", "Values": ["active", "blackhole"]}]
             )

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from meshproof.concurrency import map_concurrently
+from meshproof.logs import log_unparsed
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.steps import StepContext, StepTimeoutError
 
@@ -148,6 +149,7 @@ def _query(kind: str, *arguments: str) -> list[Any]:
             stdout, object_hook=lambda item: {RENAMED_FIELDS.get(key, key): item[key] for key in item}
         )
     except ValueError as error:
+        log_unparsed(where, stdout, error)
         raise ProvisionError("the output is not JSON", where=where, observed=str(error)) from error
     return resources if isinstance(resources, list) else [resources]
 

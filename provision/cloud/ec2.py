@@ -13,6 +13,8 @@ from typing import Any
 
 from tenacity import Retrying, retry_if_exception, stop_after_attempt, wait_exponential
 
+from meshproof.logs import timed
+from meshproof.polling import log_retry
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import missing_extra
 from meshproof.provision.steps import StepContext
@@ -116,7 +118,8 @@ class Ec2:
         def attempt() -> Json:
             self.step.remaining(operation)
             try:
-                response = self._send(service, operation, parameters)
+                with timed(f"AWS {self.region} {operation}", change=not operation.startswith(("describe_", "get_"))):
+                    response = self._send(service, operation, parameters)
             except AwsError as error:
                 self.step.log(f"{operation}: {error.observed}")
                 if error.matches(ignore):
@@ -133,6 +136,7 @@ class Ec2:
             stop=stop_after_attempt(ATTEMPTS),
             wait=wait_exponential(BACKOFF),
             sleep=pause,
+            before_sleep=log_retry,
             reraise=True,
         )(attempt)
 

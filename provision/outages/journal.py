@@ -16,6 +16,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, cast
 
+from meshproof.logs import timed
 from meshproof.model.fleet import Fleet
 from meshproof.provision.files import labs_root, state_home
 from meshproof.provision.outages import OutageError, OutageRequest
@@ -159,7 +160,8 @@ class Journal:
             if action in deferred:
                 continue
             try:
-                healed.append(action.apply())
+                with timed(f"roll back {entry.outage} in {action.region}", change=True):
+                    healed.append(action.apply())
             except OutageError as error:
                 failed.append(action)
                 errors.append(str(error))

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from types import FrameType
 
+from meshproof.logs import timed
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest
@@ -68,7 +69,8 @@ class JournaledOutages:
         self._signal_handlers.enter_context(interrupt_on_termination())
         try:
             self._journal.write(self._environment, request, steps.rollbacks)
-            return steps.inject()
+            with timed(f"inject {request}", change=True):
+                return steps.inject()
         except BaseException:
             self.heal()
             raise

@@ -1,7 +1,6 @@
 """Read the node, pod and service CIDRs, and estimate those that the Kubernetes API does not expose."""
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from ipaddress import IPv4Network, collapse_addresses
 from itertools import pairwise
 from statistics import mode
@@ -9,6 +8,7 @@ from statistics import mode
 from meshproof.cli.draft.document import estimated, observed
 from meshproof.cli.draft.survey import Survey
 from meshproof.kube.errors import ApiError
+from meshproof.logs import ignore_errors
 from meshproof.model.cidr import ADDRESS_BITS, cluster_ipv4, covers, overlaps
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
@@ -45,7 +45,7 @@ def read_addresses(survey: Survey) -> None:
     survey.used[SERVICES] = ipv4_cidrs(cluster_ipv4(service["spec"]) for service in survey.services)
     if survey.services and not survey.used[SERVICES]:
         survey.problems.append("no Service has an IPv4 ClusterIP; IPv6-only clusters are not supported")
-    with suppress(ApiError):  # served since Kubernetes 1.33
+    with ignore_errors("reading the ServiceCIDR", ApiError):  # served since Kubernetes 1.33
         default = survey.cluster.get("/apis/networking.k8s.io/v1/servicecidrs/kubernetes")
         record_cidrs(survey, SERVICES, default["spec"]["cidrs"], "ServiceCIDR kubernetes")
     for flag in ("service-cluster-ip-range", "service-cidr"):

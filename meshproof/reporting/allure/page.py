@@ -10,7 +10,6 @@ import re
 import shutil
 import subprocess
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -18,6 +17,7 @@ from typing import Any
 from filelock import FileLock
 
 from meshproof.kube.redaction import redact
+from meshproof.logs import ignore_errors
 from meshproof.reporting.allure.results import CATEGORIES, allure_tests, render_results
 from meshproof.reporting.errors import ReportError, write_errors
 from meshproof.reporting.integrity import ALLURE_PAGE
@@ -86,7 +86,7 @@ def render_history(run: FinishedRun) -> str:
     """
     earlier = {}
     for path in run.folder.parent.glob(f"*/{COMPLIANCE_JSON}"):
-        with suppress(OSError, ValueError):
+        with ignore_errors(f"reading {path}", OSError, ValueError):
             other = Compliance.model_validate_json(path.read_bytes())
             if _series(other) == _series(run.compliance) and other.run.start < run.compliance.run.start:
                 earlier[other.run.start, other.run.id] = json.dumps(_data_point(other))

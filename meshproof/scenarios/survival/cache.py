@@ -7,7 +7,8 @@ from typing import TypeAlias
 
 from filelock import FileLock
 
-from meshproof.model.errors import RequirementInconclusive
+from meshproof.logs import timed
+from meshproof.model.bugs import as_inconclusive, is_bug, on_thread_crash
 from meshproof.model.facts import Outage
 from meshproof.scenarios.survival.experiments import Experiment
 from meshproof.scenarios.survival.runner import PreconditionError
@@ -32,8 +33,8 @@ class OutageCache:
     """The outage records of a run, one file each.
 
     The first read runs all selected experiments, so that they share one workload. A failed experiment is not retried.
-    After a failed precondition the remaining experiments are skipped: their results could not be attributed to the
-    injected fault.
+    After a failed precondition or a bug the remaining experiments are skipped: their results could not be attributed
+    to the injected fault.
 
     Args:
         folder: the run's facts directory.
@@ -78,19 +79,24 @@ class OutageCache:
         pending = [
             candidate for candidate in dict.fromkeys([*self._selected, requested]) if not self.is_finished(candidate)
         ]
-        with self._open_runner(pending) as run_experiment:
+        crashes: list[Exception] = []
+        with on_thread_crash(crashes.append), self._open_runner(pending) as run_experiment:
             while pending:
                 experiment, *pending = pending
                 marker = self._folder / f"{OUTAGE_PREFIX}{experiment.name}{GATHERING}"
                 marker.touch()
                 try:
-                    write_facts(self.file(experiment), run_experiment(experiment))
-                except RequirementInconclusive as error:
-                    write_failure(self._failure_file(experiment), str(error), error)
+                    with timed(f"outage {experiment.name}", change=True):
+                        outage = run_experiment(experiment)
+                    if crashes:  # a client or monitor that stopped would look like an unavailable database
+                        raise crashes[0]
+                    write_facts(self.file(experiment), outage)
                 except Exception as error:
-                    message = f"the outage {experiment.name} could not be run: {str(error) or type(error).__name__}"
-                    skipped, pending = (pending, []) if isinstance(error, PreconditionError) else ([], pending)
+                    name = f"the outage {experiment.name}"
+                    failure = as_inconclusive(error, component=name, context=f"{name} could not be run")
+                    unsafe = isinstance(error, PreconditionError) or is_bug(error)
+                    skipped, pending = (pending, []) if unsafe else ([], pending)
                     for each in (experiment, *skipped):
-                        write_failure(self._failure_file(each), message, error)
+                        write_failure(self._failure_file(each), str(failure), failure)
                 finally:
                     marker.unlink()

@@ -179,7 +179,7 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
     return not_tested("", f"needs {step}", opt_in=True)
 
 
-def failed_outage(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:
+def failed_outage(experiment: Experiment, plan: Plan, version: str, error: object) -> Outage:
     """Return a record with only a gap for an experiment that failed, so that the others can still be evaluated."""
     assert plan.database is not None
     return Outage(
@@ -194,7 +194,7 @@ def failed_outage(experiment: Experiment, plan: Plan, version: str, reason: str)
         events=(),
         operations=(),
         finals=(),
-        gaps=(Gap("", f"the outage {experiment.name}", reason),),
+        gaps=(Gap.of("", f"the outage {experiment.name}", error),),
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from itertools import chain, product
@@ -31,6 +31,8 @@ from meshproof.analysis.survival.impact import (
 )
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors
+from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
 from meshproof.model.facts.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
@@ -108,11 +110,11 @@ class ExperimentContext:
     accepted: frozenset[str] = frozenset()
 
 
-class PreconditionError(Exception):
+class PreconditionError(MeshproofError):
     """The database is unhealthy before an experiment. No fault was injected."""
 
 
-class QuorumLossError(Exception):
+class QuorumLossError(MeshproofError):
     """An outage would cost data its quorum, which the user has not accepted. No fault was injected."""
 
 
@@ -135,7 +137,7 @@ class OutageRunner:
         if self._workload is not None:
             self._workload.stop()
             if self._recovered:
-                with suppress(DatabaseError, ProbeError):
+                with ignore_errors("dropping the workload database", DatabaseError, ProbeError):
                     self._context.database.clear()
 
     def run_experiment(self, experiment: Experiment) -> Outage:

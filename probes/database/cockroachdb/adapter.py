@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -13,6 +13,7 @@ from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import THROTTLED, explain_refusal
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     COCKROACHDB,
     DatabaseNode,
@@ -173,6 +174,7 @@ class CockroachDB:
         """Drop the workload database."""
         with closing(self._any_session(SYSTEM_DATABASE)) as session:
             session.query(f"DROP DATABASE IF EXISTS {self.database} CASCADE", within=DDL_TIMEOUT)
+        temporary.dropped(self.database)
 
     def close(self) -> None:
         """Close the dialer."""
@@ -200,7 +202,7 @@ class CockroachDB:
 
     def _count_live_nodes(self, query: QueryFunction) -> int:
         """Count by the liveness records or, without access to crdb_internal, by the readiness endpoints."""
-        with suppress(DatabaseError):
+        with ignore_errors("reading the node states", DatabaseError):
             if known := [
                 node.live for node in statements.read_nodes(query, datetime.now(UTC)) if node.live is not None
             ]:
@@ -212,7 +214,7 @@ class CockroachDB:
         try:
             with closing(self._any_session(SYSTEM_DATABASE)) as session:
                 query = self._status_query(session)
-                with suppress(DatabaseError):
+                with ignore_errors("reading the leaseholders", DatabaseError):
                     if leaders := list(filter(None, statements.read_lease_regions(query, self.database))):
                         return max(leaders, key=leaders.count)
                 return next(
@@ -250,7 +252,7 @@ class CockroachDB:
         self._members.refresh()
         try:
             with self._status() as (query, cluster):
-                with suppress(DatabaseError):  # the prediction then assumes the worst
+                with ignore_errors("reading the nodes", DatabaseError):  # the prediction then assumes the worst
                     nodes = statements.read_nodes(cluster, datetime.now(UTC))
                 placement, _ = _stable_placement(query, cluster, gaps, self.database)
         except DatabaseError as error:
@@ -322,7 +324,7 @@ class CockroachDB:
             with closing(self._session(region, host, SYSTEM_DATABASE, CONNECT_TIMEOUT)) as session:
                 query = self._status_query(session)
                 version, cluster = _release(query), ""
-                with suppress(DatabaseError):
+                with ignore_errors("reading the cluster ID", DatabaseError):
                     cluster = _query_scalar(query, "SELECT crdb_internal.cluster_id()")
                 return Gateway(region, endpoint, session.node, session.node_region, cluster, version)
         except DatabaseError as error:
@@ -355,7 +357,7 @@ class CockroachDB:
         finally:
             for session in sessions.values():
                 session.close()
-            with suppress(DatabaseError):
+            with ignore_errors("dropping the temporary database", DatabaseError):
                 self.clear()
 
         notices = (text for session in sessions.values() for text in session.notices)
@@ -388,13 +390,16 @@ class CockroachDB:
         with closing(self._any_session(SYSTEM_DATABASE)) as session:
             _drop_abandoned(session)
             try:
-                for statement in (drop, *goal):
-                    session.query(statement, within=DDL_TIMEOUT)
+                session.query(drop, within=DDL_TIMEOUT)
+                for statement in goal:
+                    with temporary.creating(self.database):
+                        session.query(statement, within=DDL_TIMEOUT)
             except DatabaseError as error:
                 if error.code not in REGION_GOAL_ERRORS or THROTTLED in str(error):
                     raise
-                for statement in (drop, f"CREATE DATABASE {self.database}"):
-                    session.query(statement, within=DDL_TIMEOUT)
+                session.query(drop, within=DDL_TIMEOUT)
+                with temporary.creating(self.database):
+                    session.query(f"CREATE DATABASE {self.database}", within=DDL_TIMEOUT)
                 return str(error)
         return ""
 
@@ -447,7 +452,7 @@ class CockroachDB:
                 query(statements.STORES)
             except DatabaseError as error:
                 if error.code == statements.UNSUPPORTED:
-                    with suppress(DatabaseError):
+                    with ignore_errors("connecting to the system tenant", DatabaseError):
                         system = self._any_session(SYSTEM_DATABASE, options="-ccluster=system")
                         cluster = self._status_query(stack.enter_context(closing(system)))
             yield query, cluster
@@ -457,7 +462,7 @@ class CockroachDB:
         timeout = timeout or self._plan.query_timeout
         query = partial(session.records, within=timeout + CANCEL_MARGIN)
         query(f"SET statement_timeout = '{timeout.total_seconds():g}s'")
-        with suppress(DatabaseError):  # the setting exists from v25.4
+        with ignore_errors("allowing internal tables", DatabaseError):  # the setting exists from v25.4
             query(statements.ALLOW_INTERNALS)
         return query
 
@@ -468,13 +473,13 @@ class CockroachDB:
         """
         counts, _, gaps = self._console.metrics(self._members)
         if gaps:
-            with suppress(DatabaseError):
+            with ignore_errors("counting ranges", DatabaseError):
                 return statements.read_range_counts(query), []
         return counts, gaps
 
 
 def _drop_abandoned(session: SqlSession) -> None:
-    with suppress(DatabaseError):  # another SQL user may own them
+    with ignore_errors("dropping abandoned databases", DatabaseError):  # another SQL user may own them
         for goal in statements.read_goals(partial(session.records, within=QUERY_TIMEOUT)):
             if temporary.is_abandoned(goal.database):
                 session.query(f"DROP DATABASE IF EXISTS {goal.database} CASCADE", within=DDL_TIMEOUT)

@@ -8,12 +8,12 @@ first. Any column may be NULL, for example for a node that has left gossip.
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import chain, pairwise, repeat
 from typing import Any, TypeAlias
 
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     DatabaseNode,
     NodeLink,
@@ -199,7 +199,8 @@ def read_placement(query: QueryFunction, cluster: QueryFunction | None = None) -
             tenant = re.match(r"/Tenant/(\d+)", row.get("start_key") or "")
             rows.append({**row, "database_name": f"virtual-cluster-{tenant[1]}"} if tenant else row)
     sees_all = False
-    with suppress(DatabaseError):  # other users get no names for tables on which they have no privilege
+    # Other users get no names for tables on which they have no privilege.
+    with ignore_errors("reading is_superuser", DatabaseError):
         sees_all = any(map(_is_nameless, rows)) and "on" in query("SHOW is_superuser")[0].values()
     complete = any(_LIVENESS_KEY.match(row.get("start_key") or "") for row in rows)
     return _parse_ranges(rows, _read_store_nodes(cluster or query), sees_all=sees_all), complete

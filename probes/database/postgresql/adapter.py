@@ -2,10 +2,10 @@
 
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import PlannedMember
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import POSTGRESQL, NodeRole, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
@@ -84,7 +84,7 @@ class PostgreSQL(PatroniClient):
 
     def primary_region(self) -> str:
         """Return the primary's region; "" if unknown."""
-        with suppress(DatabaseError):
+        with ignore_errors("finding the primary", DatabaseError):
             regions = {member.name: member.region for member in self.members}
             for member in self.list_members():
                 if member.role is NodeRole.PRIMARY:
@@ -112,7 +112,7 @@ class PostgreSQL(PatroniClient):
             status = patroni.parse_member_status(reply)
         except ValueError:
             return ReadinessSample(at, member.region, member.pod, None)
-        with suppress(DatabaseError):
+        with ignore_errors("sampling readiness", DatabaseError):
             return ReadinessSample(
                 at, member.region, member.pod, patroni.is_ready(status, self.settings(), reply.date), status.role.value
             )

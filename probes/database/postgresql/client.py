@@ -2,12 +2,13 @@
 
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.concurrency import map_concurrently
+from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
 from meshproof.probes.database import temporary
@@ -167,17 +168,19 @@ class PatroniClient:
         """Drop the workload database."""
         with self.primary_session(ADMIN_DATABASE) as session:
             session.query(f"DROP DATABASE IF EXISTS {self.database} WITH (FORCE)", within=DDL_TIMEOUT)
+        temporary.dropped(self.database)
 
     def _ensure_database(self) -> bool:
         """Create the workload database if it is missing; return whether it was created."""
         with self.primary_session(ADMIN_DATABASE) as session:
             names = [name for (name,) in session.query("SELECT datname FROM pg_database", within=DDL_TIMEOUT)]
             for name in filter(temporary.is_abandoned, names):
-                with suppress(DatabaseError):  # another SQL user may own it
+                with ignore_errors(f"dropping {name}", DatabaseError):  # another SQL user may own it
                     session.query(f"DROP DATABASE IF EXISTS {name}", within=DDL_TIMEOUT)
             exists = self.database in names
             if not exists:
-                session.query(f"CREATE DATABASE {self.database}", within=DDL_TIMEOUT)
+                with temporary.creating(self.database):
+                    session.query(f"CREATE DATABASE {self.database}", within=DDL_TIMEOUT)
             return not exists
 
     # --- Patroni ------------------------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
@@ -13,6 +13,7 @@ from threading import Event
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
 from meshproof.concurrency import map_concurrently
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     POSTGRESQL,
     CrossRegionRead,
@@ -114,7 +115,7 @@ def _read_statuses(database: PatroniClient) -> dict[str, tuple[patroni.MemberSta
     """Return each responding member's status and uptime in seconds, by planned FQDN."""
     statuses = {}
     for member, reply in database.request_all(database.members, patroni.MEMBER):
-        with suppress(ValueError):  # /cluster still lists an unresponsive member
+        with ignore_errors("reading a status", ValueError):  # /cluster still lists an unresponsive member
             status = patroni.parse_member_status(reply)
             statuses[member.name] = status, (reply.date - status.started).total_seconds() if status.started else None
     return statuses

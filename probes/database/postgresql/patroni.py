@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from meshproof.logs import log_unparsed
 from meshproof.model.facts import NodeRole
 from meshproof.probes.database.https import HttpsResponse
 
@@ -142,6 +143,7 @@ def _parse_json(reply: HttpsResponse) -> dict[str, Any]:
         raise ValueError(reply.detail)
     try:
         body: dict[str, Any] = json.loads(reply.body)
-    except ValueError:
+    except ValueError as error:
+        log_unparsed("Patroni", reply.body, error)
         raise ValueError(f"HTTP {reply.status} with a body that is not JSON") from None
     return body

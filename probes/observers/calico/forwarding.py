@@ -9,6 +9,7 @@ from typing import Any
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import log_unparsed
 from meshproof.model.facts import FilterSet, Forwarding, Gap
 from meshproof.model.facts.routing import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import Rows
@@ -51,6 +52,7 @@ def _filter_sets(clusters: Clusters) -> tuple[Rows[FilterSet], list[Gap]]:
         try:
             buckets = shared[region].read(known, completed.stdout.decode("utf-8", "replace"), parse)
         except (ValueError, KeyError, TypeError) as error:
+            log_unparsed("ipset or nft", completed.stdout, error)
             raise ProbeError(f"cannot parse the ipset or nft output: {error}") from error
         if not any(buckets):
             raise ProbeError(f"no set named {SET_PREFIX}… in ipset or nftables, and no BPF route map")

@@ -6,6 +6,7 @@ from functools import partial
 from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ExecFailed, PodGone, ProbeError
+from meshproof.logs import log_unparsed
 from meshproof.model.facts import BgpSession, Gap, RibRoute, Routing
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import BgpTopology
@@ -60,9 +61,11 @@ def unsynchronized_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
     pod = next(pods, None)
     if pod is None:
         raise PodGone(f"{cluster.region}: no calico-node pod runs on node {observer.node}")
+    output = _run_birdcl(cluster, pod, ["/bin/sh", "-c", _SESSIONS])
     try:
-        sessions = _sessions(cluster.region, observer.node, _run_birdcl(cluster, pod, ["/bin/sh", "-c", _SESSIONS]))
+        sessions = _sessions(cluster.region, observer.node, output)
     except BirdParseError as error:
+        log_unparsed("birdcl", output, error)
         raise ProbeError(f"{cluster.region}/{observer.node}: cannot parse birdcl output: {error}") from error
     pending = {session.name for session in sessions if session.recovering or not session.established}
     return pending if sessions else {"all peers"}
@@ -83,6 +86,7 @@ def _read_node(
     try:
         return _sessions(region, node, protocols), shared.read(known, rows, parse)
     except BirdParseError as error:
+        log_unparsed("birdcl", output, error)
         raise ProbeError(f"cannot parse birdcl output: {error}") from error
 
 

@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 from meshproof.analysis.parsers.cilium import CiliumParseError, without_logs
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
+from meshproof.logs import log_unparsed
 from meshproof.model.facts import Gap
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AGENT_SELECTOR, AgentPod, cilium_namespace, namespace_of_agents
@@ -71,6 +72,7 @@ class CliOutput:
                 return parse(self.text)
             first, *others = (_parse_part(parse, part) for part in self.parts)
         except CiliumParseError as error:
+            log_unparsed("cilium-dbg", "".join(self.parts) or self.text, error)
             raise ExecFailed(str(error)) from error
         if isinstance(first, dict):
             return cast(T, dict(chain(first.items(), *map(dict.items, others))))

@@ -4,13 +4,13 @@ The ingress rules of the nodes' security group are reconciled with the least tha
 """
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network
 from time import monotonic
 from typing import Any
 
 from meshproof.analysis.underlay.security_groups.evaluation import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
+from meshproof.logs import ignore_errors
 from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan, RegionPlan
 from meshproof.provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
 from meshproof.provision.cloud.tags import RUN_TAG
@@ -112,7 +112,7 @@ def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **para
         ec2.call(kind.create, retry=NOT_FOUND, TagSpecifications=tagged, **parameters)
     except AwsError as error:
         if error.matches(NO_RESPONSE):
-            with suppress(ProvisionError):
+            with ignore_errors("waiting for a new resource", ProvisionError):
                 short_step = replace(ec2.step, started=monotonic(), timeout=VISIBILITY_TIMEOUT)
                 return short_step.wait_for(f"{kind.name} {name}, which may have been created", existing)
         raise
@@ -130,7 +130,7 @@ def delete_all(ec2: Ec2, run_id: str) -> None:
         except AwsError as error:
             errors.append(error)
             billed[instance] = f"{instance}, which could not be stopped either"
-            with suppress(AwsError):
+            with ignore_errors(f"stopping {instance}", AwsError):
                 ec2.call("stop_instances", InstanceIds=[instance])
                 billed[instance] = f"the volume and address of {instance}, which is stopped"
     if terminated:

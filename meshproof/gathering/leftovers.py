@@ -1,0 +1,62 @@
+"""Find what the processes of a run created and did not remove, whether a deletion failed or was never attempted."""
+
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
+
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.logs import log
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.resources import KubeResource, Resource, ResourceEvent, SqlDatabase
+from meshproof.probes.runtime.clusters import Clusters
+
+
+def leftover_databases(events: Sequence[ResourceEvent]) -> Iterator[str]:
+    """Describe each temporary database that was not dropped."""
+    for resource in _not_deleted(events):
+        if isinstance(resource, SqlDatabase):
+            yield f"{resource}; remove it with DROP DATABASE"
+
+
+def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Iterator[str]:
+    """Describe the Kubernetes objects that still exist, or whose absence cannot be confirmed: one line per region."""
+    pending = grouped((each.region, each) for each in _not_deleted(events) if isinstance(each, KubeResource))
+    created = {event.resource.name for event in events if not event.deleted}
+    for region, found in clusters.each(pending, str, lambda cluster, region: _existing(cluster, pending[region])):
+        existing = pending[region] if isinstance(found, ProbeError) else found
+        gone = created - {each.name for each in existing}
+        # The garbage collector deletes an object when its owners are gone.
+        left = [each for each in existing if not (each.owners and gone.issuperset(each.owners))]
+        for each in left:
+            log.warning("not removed: %s", each)
+        if left:
+            yield f"{_describe(left)} (in {region}); use `kubectl delete`"
+
+
+def _not_deleted(events: Sequence[ResourceEvent]) -> list[Resource]:
+    latest = {event.resource: event for event in events}
+    return [event.resource for event in latest.values() if not event.deleted]
+
+
+def _existing(cluster: Cluster, resources: Sequence[KubeResource]) -> list[KubeResource]:
+    """Leave out what others have deleted. Raises ApiError, so that a failing server is not asked about each object."""
+    existing = []
+    for resource in resources:
+        try:
+            if not cluster.get(resource.path)["metadata"].get("deletionTimestamp"):
+                existing.append(resource)
+        except ApiError as error:
+            if error.transient:
+                raise
+            if error.status != HTTPStatus.NOT_FOUND:
+                existing.append(resource)
+    return existing
+
+
+def _describe(resources: Sequence[KubeResource]) -> str:
+    """Return "pods NAMESPACE/a, NAMESPACE/b; namespaces c"."""
+    names: dict[str, list[str]] = {}
+    for resource in resources:
+        *_, scope, namespace, plural, name = resource.path.split("/")
+        names.setdefault(plural, []).append(f"{namespace}/{name}" if scope == "namespaces" else name)
+    return "; ".join(f"{plural} {format_list(each, 2)}" for plural, each in names.items())

@@ -1,0 +1,70 @@
+"""Tell a bug from a failure of the environment, and report it. A bug is never a violation, and never a pass."""
+
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from concurrent.futures import CancelledError
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from meshproof.logs import log
+from meshproof.model.errors import MeshproofError, RequirementInconclusive, gap_reason
+from meshproof.model.suites import added_suites
+from meshproof.model.verdict import GapReason
+
+
+@dataclass(frozen=True)
+class Bug:
+    """The event that `report_bug` logs."""
+
+    summary: str
+
+
+def is_bug(error: BaseException) -> bool:
+    """Return whether an exception is neither one that meshproof raises on purpose, nor from the operating system."""
+    return isinstance(error, Exception) and not isinstance(error, MeshproofError | OSError | CancelledError)
+
+
+def report_bug(component: str, error: BaseException) -> str:
+    """Log the traceback, which makes the run fail. Return "bug in meshproof: COMPONENT raised TYPE at FILE:LINE"."""
+    frames = traceback.extract_tb(error.__traceback__)
+    folders = {Path(frame.filename).resolve().parent for frame in frames}
+    owner = next((f"the suite {suite.name}" for suite in added_suites() if suite in folders), "meshproof")
+    summary = f"bug in {owner}: {component} raised {type(error).__name__}"
+    if frames:
+        summary += f" at {Path(frames[-1].filename).name}:{frames[-1].lineno}"
+    log.error("%s", summary, exc_info=error, extra={"event": Bug(summary)})
+    return summary
+
+
+def as_inconclusive(error: Exception, *, component: str, context: str) -> RequirementInconclusive:
+    """Log why a component produced no facts, and return the error for the checks that need them.
+
+    Args:
+        error: what it raised.
+        component: its name, if the error is a bug: "the dns observer".
+        context: precedes the message of any other error: "cannot gather dns facts".
+    """
+    if is_bug(error):
+        return RequirementInconclusive(f"{report_bug(component, error)}; see run.log", GapReason.BUG)
+    message = f"{context}: {str(error) or type(error).__name__}"
+    log.warning("%s", message, exc_info=None if isinstance(error, MeshproofError) else error)
+    return error if isinstance(error, RequirementInconclusive) else RequirementInconclusive(message, gap_reason(error))
+
+
+@contextmanager
+def on_thread_crash(handle: Callable[[Exception], object]) -> Iterator[None]:
+    """Within the context, call `handle` with each bug that ends a thread, in addition to the current hook."""
+    previous = threading.excepthook
+
+    def hook(crash: threading.ExceptHookArgs) -> None:
+        if isinstance(crash.exc_value, Exception) and is_bug(crash.exc_value):
+            handle(crash.exc_value)
+        previous(crash)
+
+    threading.excepthook = hook
+    try:
+        yield
+    finally:
+        threading.excepthook = previous

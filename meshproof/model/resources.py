@@ -1,0 +1,65 @@
+"""Record what a run creates and deletes, so that its summary can name the difference."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+from meshproof.logs import log
+
+
+@dataclass(frozen=True)
+class KubeResource:
+    """The object at an API path. `owners` are the names in its ownerReferences."""
+
+    region: str
+    path: str
+    owners: tuple[str, ...] = field(default=(), compare=False)
+
+    @property
+    def name(self) -> str:
+        """The name of the object."""
+        return self.path.rpartition("/")[2]
+
+    def __str__(self) -> str:
+        return f"{self.region} {self.path}"
+
+
+@dataclass(frozen=True)
+class SqlDatabase:
+    """A temporary database."""
+
+    name: str
+
+    def __str__(self) -> str:
+        return f"SQL database {self.name}"
+
+
+Resource: TypeAlias = KubeResource | SqlDatabase
+
+
+@dataclass(frozen=True)
+class ResourceEvent:
+    """A resource was deleted, or else may have been created."""
+
+    resource: Resource
+    deleted: bool
+
+
+@contextmanager
+def creating(resource: Resource, *, is_refusal: Callable[[BaseException], bool]) -> Iterator[None]:
+    """Record that the block creates a resource. It may exist after an error too, unless the server refused it."""
+    refused = False
+    try:
+        yield
+    except BaseException as error:
+        refused = is_refusal(error)
+        raise
+    finally:
+        if not refused:
+            log.debug("needs cleanup: %s", resource, extra={"event": ResourceEvent(resource, deleted=False)})
+
+
+def record_deletion(resource: Resource) -> None:
+    """Record that the server has accepted the deletion of a resource, or does not have it."""
+    log.debug("deleted: %s", resource, extra={"event": ResourceEvent(resource, deleted=True)})
