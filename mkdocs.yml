@@ -33,6 +33,7 @@ nav:
       - guides/flows.md
       - guides/ci.md
       - guides/cronjob.md
+      - guides/debugging.md
       - guides/cloud-facts.md
       - guides/native-routing.md
       - guides/cni-variants.md

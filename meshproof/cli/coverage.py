@@ -5,12 +5,12 @@ called with the real plan and placeholders for all other fixtures: a check that 
 """
 
 import inspect
-from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
 
 from meshproof.fixtures.checks import Check, all_checks
 from meshproof.model.catalogue import load_catalogue, missing_capability_verdict
+from meshproof.model.errors import MeshproofError
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict
@@ -26,7 +26,13 @@ class _NeedsObservationError(Exception):
     pass
 
 
-class _Placeholder:
+class _PlaceholderType(type):
+    def __getattr__(cls, name: str) -> NoReturn:
+        """`dataclasses.replace` and its relatives inspect the class, not the object."""
+        raise _NeedsObservationError if name == "__dataclass_fields__" else AttributeError(name)
+
+
+class _Placeholder(metaclass=_PlaceholderType):
     def __init__(self, **known: object) -> None:
         vars(self).update(known)
 
@@ -44,6 +50,9 @@ def predict_coverage(fleet: Fleet, *, all_outages: bool = False) -> RunResults:
     Args:
         fleet: its clusters are not contacted.
         all_outages: as `--outages all`.
+
+    Raises:
+        Exception: a check crashed before it used an observation, as it would in a run.
     """
     selected, results = [], []
     for check in all_checks():
@@ -87,12 +96,18 @@ def _skipped_by_plan(check: Check, fleet: Fleet) -> Verdict | None:
     known = {"plan": fleet.plan, "encapsulation": _Placeholder(skip_reason=crafting_skip_reason(fleet))}
     if fleet.plan.database:
         known["database"] = _Placeholder(engine=fleet.plan.database.engine)
-    with suppress(Exception):  # a placeholder was used, or passed to a function that rejects its type
-        verdict: Verdict = check.function(
+    try:
+        verdict = check.function(
             *(known.get(name, _Placeholder()) for name in inspect.signature(check.function).parameters)
         )
-        return verdict if verdict.outcome in (Outcome.NOT_APPLICABLE, Outcome.NOT_TESTED) else None
-    return None
+    except (_NeedsObservationError, MeshproofError):
+        return None
+    except TypeError as error:
+        if _Placeholder.__name__ not in str(error):  # Python's operators and built-ins name the type that they reject
+            raise
+        return None
+    skipped = isinstance(verdict, Verdict) and verdict.outcome in (Outcome.NOT_APPLICABLE, Outcome.NOT_TESTED)
+    return verdict if skipped else None
 
 
 def _conditions(check: Check, fleet: Fleet) -> tuple[str, ...]:

@@ -28,6 +28,7 @@ from meshproof.kube.config import (
 )
 from meshproof.kube.errors import KubeconfigError, LoginError
 from meshproof.kube.redaction import register, register_variables
+from meshproof.logs import timed
 
 PLUGIN_TIMEOUT = timedelta(seconds=60)
 PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
@@ -156,7 +157,9 @@ class _ExecCredential(KubeconfigSection):
 def _run_plugin(plugin: ExecSettings, cluster: ClusterSettings) -> Credential:
     name = f"exec plugin {plugin.command}"
     try:
-        output = _ExecCredential.model_validate_json(_plugin_output(plugin, cluster))
+        with timed(name):
+            printed = _plugin_output(plugin, cluster)
+        output = _ExecCredential.model_validate_json(printed)
     except ValidationError as error:
         raise KubeconfigError(f"{name} printed no ExecCredential: {invalid_field(error)}") from None
     status = output.status

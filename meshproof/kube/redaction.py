@@ -28,6 +28,7 @@ _PATTERNS = tuple(
         (r"(?<!&)[?&](?i:sig|[\w-]*(?:signature|token))=", _VALUE),  # signed URL: Azure SAS, AWS SigV4
         (r"(?i:AccountKey|client_secret|secret_access_key|enterprise\.license)(?:=| = )", _VALUE),
         (r"(?m:^)[ \t]*(?:token|client-key-data): ", r"[\w.+/=-]{16,}"),  # kubeconfig
+        (r"(?m:^)[ \t]*password: ", r"[^\s\"'].*"),  # etcd client configuration
         (r"\bcurl [^\n]*?(?:-u|--user) [\"']?[^\s:]+:", _VALUE),
         (r"(?i:password):? ", _QUOTED),  # BIRD, SQL
         (r"(?i:password|token|secret_?access_?key|client_?secret)[\"']: ?b?", _QUOTED),  # a mapping in a log line

@@ -97,7 +97,7 @@ def _gate_note(compliance: Compliance) -> str:
 def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
     yield _Field("Error", [compliance.run.problem or ""], 2, 0, "red")
     if bugs := compliance.run.bugs:
-        yield _Field("Bug", [format_list(bugs, 1)], 2, 0, "red")
+        yield _Field("Bug", [bugs[0] + (f" (and {len(bugs) - 1} more)" if bugs[1:] else "")], 2, 0, "red")
         yield _Field("  remedy", ["report it, with run.log from the folder of the report"])
     if not (cause := compliance.root_cause):
         return

@@ -24,6 +24,7 @@ from meshproof.kube.redaction import register
 from meshproof.logs import timed
 from meshproof.model.facts.operation import MISMATCH, READS, OperationResult, OperationType
 from meshproof.model.fleet import DatabaseAccess
+from meshproof.model.formatting import pluralize
 from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
 from meshproof.probes.database.workload import STATEMENTS, Rows, bind
 
@@ -176,14 +177,16 @@ class SqlSession:
     def _execute(self, text: str, values: tuple[Any, ...], within: timedelta) -> tuple[list[str], Rows]:
         self._connection.deadline = time.monotonic() + within.total_seconds()
         statement = " ".join(_LITERAL.sub("?", text).split())
-        with timed(f"SQL on {self.node or 'a new session'} `{statement}`", change=statement.startswith(_DDL)):
+        with timed(f"SQL on {self.node or 'a new session'} `{statement}`", change=statement.startswith(_DDL)) as entry:
             try:
                 cursor = self._connection.execute(text, values or None)
                 names = [column.name for column in cursor.description or ()]
-                return names, cursor.fetchall() if names else []
+                rows = cursor.fetchall() if names else []
             except psycopg.Error as error:
                 problem = self._classify_error(error)
                 raise DatabaseError(problem.message, problem.code) from error
+            entry.result = _describe_rows(names, rows)
+        return names, rows
 
     def discard(self, text: str, *, within: timedelta) -> OperationResponse:
         """Run a query and drop each row undecoded. Keep only the SQLSTATE of an error, whose text may hold data."""
@@ -266,6 +269,14 @@ class CanarySession:
     def close(self) -> None:
         """Close the connection."""
         self._session.close()
+
+
+def _describe_rows(names: list[str], rows: Rows) -> str:
+    """Return the shape of a result without its values: columns and their types differ between releases."""
+    if not rows:
+        return "ok"
+    columns = ", ".join(f"{name} {type(value).__name__}" for name, value in zip(names, rows[0], strict=True))
+    return f"{pluralize(len(rows), 'row')} of ({columns})"
 
 
 def _error_message(error: psycopg.Error) -> str:

@@ -6,9 +6,8 @@ import time
 from contextlib import AbstractContextManager
 from datetime import timedelta
 
-from meshproof.analysis.history.outcome import SqlFailure, classify_result
+from meshproof.analysis.history.outcome import DEFINITE_FAILURES
 from meshproof.model import resources
-from meshproof.model.facts import OperationResult
 from meshproof.probes.database.interface import DatabaseError
 
 MAX_AGE = timedelta(days=1)
@@ -33,9 +32,7 @@ def dropped(name: str) -> None:
 
 
 def _is_refusal(error: BaseException) -> bool:
-    if not isinstance(error, DatabaseError):
-        return False
-    return classify_result(SqlFailure(error.code, str(error)), read=False) is OperationResult.FAILED
+    return isinstance(error, DatabaseError) and error.code in DEFINITE_FAILURES
 
 
 def is_temporary(name: str) -> bool:

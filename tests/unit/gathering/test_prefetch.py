@@ -75,7 +75,9 @@ def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
 
 def test_a_failure_reaches_the_workers_and_spares_other_families(run):
     _, worker = start(run, ["routing", "dns"], lambda family: 1 / (family != "routing"))
-    with pytest.raises(RequirementInconclusive, match="cannot gather routing facts: division by zero"):
+    with pytest.raises(
+        RequirementInconclusive, match="bug in meshproof: the routing observer raised ZeroDivisionError"
+    ):
         worker.read("routing")
     assert worker.read("dns") == EMPTY
 

@@ -39,6 +39,13 @@ def run(session, act, key, *value, within=TIMEOUT):
     return session.run(act, key, value, within=within)
 
 
+def test_the_log_has_statements_and_shapes_but_no_values(session, caplog):
+    with caplog.at_level("DEBUG", "meshproof"):
+        session.query("SELECT 'it''s' AS a, %s::text AS b, 4711 AS c", ("bound",), within=TIMEOUT)
+    expected = "SQL on node-1 `SELECT ? AS a, %s::text AS b, ? AS c`: 1 row of (a str, b str, c int)"
+    assert caplog.messages[-1].rpartition(" (")[0] == expected
+
+
 def test_ledger_keeps_duplicates(session):
     for entry in (2, 1, 2):
         assert run(session, OperationType.APPEND, "ledger", entry).result is OperationResult.OK

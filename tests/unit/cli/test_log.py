@@ -1,0 +1,55 @@
+"""--log-level, and the bugs of commands."""
+
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from meshproof.cli import coverage
+from meshproof.cli.main import COMMANDS, main
+from meshproof.logs import log
+from tests.unit.cli.test_coverage import fleet_of
+
+
+def test_every_command_has_the_option(capsys):
+    for name in (name for section in COMMANDS.values() for name in section):
+        words = {"lab": "lab up", "policy": "policy lint", "outage": "outage plan"}.get(name, name).split()
+        main([*words, "--help"])
+        assert "--log-level" in capsys.readouterr().out, name
+
+
+@pytest.mark.parametrize("command", ["--log-level INFO run lab", "run lab --log-level info"])
+def test_the_level_is_passed_to_pytest(monkeypatch, command):
+    monkeypatch.setenv("PYTEST_ADDOPTS", "")
+    monkeypatch.setattr("os.execv", execv := Mock())
+    main(command.split())
+    assert "--log-level=info" in execv.call_args.args[1]
+
+
+def test_a_crash_names_a_file_with_the_redacted_traceback(monkeypatch, tmp_path, capsys):
+    def crash(*_):
+        log.debug("hidden")
+        log.info("shown")
+        raise KeyError("postgres://u:c4nary@db")
+
+    monkeypatch.setattr("meshproof.cli.commands.run.exec_pytest", crash)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    assert main(["run", "lab", "--log-level=info"]) == 3
+    shown, summary, remedy = capsys.readouterr().err.splitlines()
+    [file] = tmp_path.glob("*.log")
+    assert shown.endswith("INFO    main shown")
+    assert summary.startswith("bug in meshproof: the command raised KeyError at test_log.py:")
+    assert remedy.endswith(str(file))
+    assert "KeyError: 'postgres://u:REDACTED@db'" in file.read_text()
+
+
+def test_doctor_tells_the_crash_of_a_check_from_its_use_of_facts(monkeypatch):
+    check = next(each for each in coverage.all_checks() if each.requirement == "NET-ADDR-001")
+
+    def predict(function):
+        monkeypatch.setattr(coverage, "all_checks", lambda: [replace(check, function=function)])
+        return coverage.predict_coverage(fleet_of("eks")).row(check.requirement).verdict
+
+    assert predict(lambda inventory: replace(inventory)) == predict(lambda inventory: inventory + 1) == "met"
+    with pytest.raises(TypeError):
+        predict(lambda plan, inventory: plan.name + 1)

@@ -1,0 +1,94 @@
+"""The log of API requests, and the leftovers that a run derives from it."""
+
+import re
+from contextlib import closing, suppress
+
+import pytest
+
+from meshproof.gathering.leftovers import leftover_databases, leftover_objects
+from meshproof.kube.errors import ApiError
+from meshproof.model.fleet import Fleet
+from meshproof.model.resources import ResourceEvent
+from meshproof.probes.database import temporary
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.storage.run_folder import begin_run
+from meshproof.storage.run_log import log_to_run, read_events
+from tests.topologies import aws_calico
+
+PODS = "/api/v1/namespaces/a/pods"
+SERVICES = "/api/v1/namespaces/a/services"
+POD = {"metadata": {"name": "p"}, "spec": "a body"}
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    run = begin_run(tmp_path, "test")
+    with log_to_run(run):
+        yield run
+
+
+@pytest.fixture
+def api(make_api):
+    with make_api() as double:
+        double.objects = dict.fromkeys((PODS, f"{PODS}/p", SERVICES, f"{SERVICES}/s"), POD)
+        yield double
+
+
+@pytest.fixture
+def clusters(api, tmp_path):
+    fleet = Fleet(aws_calico("double").plan, "double", (api.handle(tmp_path),), frozenset())
+    with closing(Clusters(fleet, "run")) as clusters:
+        yield clusters
+
+
+@pytest.fixture
+def cluster(clusters):
+    return clusters.cluster(clusters.regions[0])
+
+
+@pytest.fixture
+def left(run, clusters):
+    return lambda: "".join(leftover_objects(read_events(run, ResourceEvent), clusters)).partition(" (in ")[0]
+
+
+def test_requests_retries_and_changes_are_logged_without_bodies(run, api, cluster):
+    api.responses = {f"{PODS}/p": [(503, {"message": "busy"})]}
+    cluster.get(f"{PODS}/p")
+    cluster.create(PODS, POD)
+    text = run.log.read_text()
+    assert re.search(rf"DEBUG .* GET {PODS}/p: 503 busy \([\d.]+ s\)\n.* INFO .* retrying in .*\n.*/p: 200 ", text)
+    assert re.search(rf"INFO .* POST {PODS}: 20", text)
+    assert "a body" not in text
+
+
+def test_an_object_is_left_until_it_or_its_owner_is_deleted(api, cluster, left):
+    cluster.create(PODS, POD)
+    cluster.create(SERVICES, {"metadata": {"name": "s", "ownerReferences": [{"name": "p"}]}})
+    api.responses = {f"{PODS}/p": [(403, {})]}
+    with pytest.raises(ApiError):
+        cluster.delete(f"{PODS}/p")
+    assert left() == "pods a/p; services a/s"
+    cluster.delete(f"{PODS}/p")
+    assert left() == ""
+
+
+@pytest.mark.parametrize(
+    ("created", "read", "expected"),
+    [(409, 200, ""), (504, 200, "pods a/p"), (201, 404, ""), (201, 403, "pods a/p"), (201, 503, "pods a/p")],
+)
+def test_an_object_is_left_unless_its_absence_is_known(api, cluster, left, created, read, expected):
+    api.responses = {PODS: [(created, POD)], f"{PODS}/p": [(read, POD)] * 9}
+    with suppress(ApiError):
+        cluster.create(PODS, POD)
+    assert left() == expected
+
+
+def test_a_database_is_left_unless_it_was_refused_or_dropped(run):
+    for name, code in {"denied": "42501", "timed_out": "", "dropped": ""}.items():
+        with pytest.raises(DatabaseError), temporary.creating(name):
+            raise DatabaseError("failed", code)
+    temporary.dropped("dropped")
+    left = leftover_databases(read_events(run, ResourceEvent))
+    assert list(left) == ["SQL database timed_out; remove it with DROP DATABASE"]
