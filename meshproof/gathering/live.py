@@ -122,7 +122,8 @@ class LiveSource:
         undo, self._undo = ([], []) if self._keep else (self._undo, [])
         errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
-        for step in (self._heal, *reversed(undo), partial(self._find_leftovers, run, self._up)):
+        steps: list[Callable[[], object]] = [self._heal, *reversed(undo), partial(self._find_leftovers, run, self._up)]
+        for step in steps:
             try:
                 step()
             except (Exception, KeyboardInterrupt) as error:

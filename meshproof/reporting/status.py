@@ -37,7 +37,7 @@ def status_message(compliance: Compliance, row: RequirementEntry) -> str:
 def gate_error(compliance: Compliance) -> str | None:
     """Return the reasons for a nonzero exit code that no requirement shows, if any."""
     expired = [f"waiver {WAIVER_LINE.format(**dict(each))}" for each in compliance.waivers if each.status == "expired"]
-    if reasons := "; ".join(filter(None, (compliance.run.problem, *expired))):
+    if reasons := "; ".join(filter(None, (compliance.run.problem, *compliance.run.bugs, *expired))):
         return reasons
     return compliance.summary if compliance.run.exit and not compliance.gate.blocking else None
 
@@ -93,7 +93,6 @@ def header_fields(compliance: Compliance) -> dict[str, str]:
         "Scope": _scope(compliance.gate),
         "Filters": " ".join(compliance.gate.filters),
         "Exit code": str(run.exit),
-        "Bugs (see run.log)": "; ".join(run.bugs),
         "Left behind": "; ".join(run.left_behind),
     }
     return {label: str(value) for label, value in fields.items() if value}

@@ -8,7 +8,10 @@ import pytest
 from meshproof.cli import coverage
 from meshproof.cli.main import COMMANDS, main
 from meshproof.logs import log
+from meshproof.probes.observers.observer import families
 from tests.unit.cli.test_coverage import fleet_of
+
+families()  # before any pytester run, which would unload the observers but leave them declared
 
 
 def test_every_command_has_the_option(capsys):
@@ -44,7 +47,7 @@ def test_a_crash_names_a_file_with_the_redacted_traceback(monkeypatch, tmp_path,
 
 
 def test_doctor_tells_the_crash_of_a_check_from_its_use_of_facts(monkeypatch):
-    check = next(each for each in coverage.all_checks() if each.requirement == "NET-ADDR-001")
+    check = next(each for each in coverage.all_checks() if each.requirement == "NET-ADDR-005")
 
     def predict(function):
         monkeypatch.setattr(coverage, "all_checks", lambda: [replace(check, function=function)])

@@ -18,6 +18,7 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.probes import preflight
+from meshproof.probes.database import temporary
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
@@ -28,6 +29,7 @@ from meshproof.provision.outages.probe_pods import DeleteProbePods
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import resolve_environment
 from meshproof.storage.run_folder import Run, count_retries
+from meshproof.storage.run_log import log_to_run
 from meshproof.storage.selection import SelectedCheck, Selection
 from meshproof.storage.serialization import to_json
 from tests.topologies import aws_calico
@@ -104,6 +106,15 @@ def test_setup_and_teardown_order(run, calls):
     assert (calls[5:], list(live.left_behind())) == (["remove", "down"], [])
     live.close(run)
     assert calls[5:] == ["remove", "down"]
+
+
+def test_a_database_that_was_not_dropped_is_left_behind(run, calls):
+    live = source(calls)
+    live.open(run, NoProgress())
+    with log_to_run(run, "gw0"), temporary.creating("meshproof_tmp_1"):
+        pass
+    live.close(run)
+    assert list(live.left_behind()) == ["SQL database meshproof_tmp_1; remove it with DROP DATABASE"]
 
 
 def test_passes_required_capabilities_to_provider(run, calls):
