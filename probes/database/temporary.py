@@ -8,17 +8,18 @@ from datetime import timedelta
 
 from meshproof.analysis.history.outcome import DEFINITE_FAILURES
 from meshproof.model import resources
+from meshproof.model.facts.database import TEMPORARY_PREFIX
 from meshproof.probes.database.interface import DatabaseError
 
 MAX_AGE = timedelta(days=1)
 """No run lasts this long, so an older database was left by one that was killed."""
 
-_NAME = re.compile(r"meshproof_tmp_(\d{10})_[0-9a-f]{16}")
+_NAME = re.compile(TEMPORARY_PREFIX + r"(\d{10})_[0-9a-f]{16}")
 
 
 def unique_name() -> str:
     """Return meshproof_tmp_UNIXTIME_RANDOM."""
-    return f"meshproof_tmp_{int(time.time()):010}_{secrets.token_hex(8)}"
+    return f"{TEMPORARY_PREFIX}{int(time.time()):010}_{secrets.token_hex(8)}"
 
 
 def creating(name: str) -> AbstractContextManager[None]:

@@ -13,12 +13,13 @@ requirements:
       observation: >-
         Powers off the primary region or, without power control, kills its database pods and keeps them down, while SQL
         clients in every region read and write. `--outages all` does both to each region in turn; otherwise a remark
-        names the other regions. The measured RTO is the longest interval between acknowledgements, per region and
+        names the other regions. The measured RTO lasts until service is back and stays back, per region and
         table of a temporary database, and for `database.canaries`. The RPO is reported here and evaluated by DB-SURV-005.
       met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
       violated: A table, a canary, or more ranges than predicted are unavailable for longer than `budgets.rto`.
       inconclusive: >-
-        An outage was refused, failed or is incompletely recorded, the server refused statements, a phase has fewer than
+        An outage was refused, failed or is incompletely recorded, a lost node answered,
+        the server refused statements, a phase has fewer than
         5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
     remedy: >-
       Check `budgets.rto` in the environment file. Verify that the surviving regions hold a quorum (DB-FORM-014) and
@@ -82,7 +83,7 @@ requirements:
         writes. A stall above `budgets.stall` in a surviving region produces a remark.
       violated: >-
         Recovery exceeds `budgets.rejoin`, the regions' final reads diverge, or the rejoin interrupts a surviving
-        majority for longer than `budgets.rto`.
+        majority or one of its canaries for longer than `budgets.rto`.
       inconclusive: >-
         An outage could not be run or its record is incomplete, observation ended before the budget expired, a final
         read is missing, or a restored region has no acknowledged read or write after recovery.
@@ -234,8 +235,8 @@ requirements:
     outages: [pods, isolation, power, hang, one-way]
     method:
       observation: >-
-        Measures the RTO as for DB-SURV-001 in the single-region outages that hit the primary or the workload's
-        leaseholders. Reads CockroachDB's survival goals or PostgreSQL's replication mode.
+        Measures the RTO as for DB-SURV-001 in the single-region outages that hit the primary region of your
+        databases or, if they have none, of the workload. Reads CockroachDB's survival goals or PostgreSQL's replication mode.
       met: >-
         In every surviving region, reads and writes resume before healing and within `budgets.rto`. CockroachDB accepts
         `SURVIVE REGION FAILURE` and `database.must_survive` meets DB-SURV-012; PostgreSQL replicates

@@ -12,11 +12,12 @@ from meshproof.analysis.survival.availability import (
     Availability,
     excused_time,
     format_errors,
+    format_failed_share,
     measure_regions,
     select_operations,
     unobserved_time,
 )
-from meshproof.analysis.survival.impact import check_user_data
+from meshproof.analysis.survival.impact import check_canaries_after_healing, check_user_data, primary_regions
 from meshproof.analysis.survival.outages import (
     REGION_LOSS_MODES,
     check_durability,
@@ -62,15 +63,19 @@ def test_failover_after_partition(plan: Plan, outages: Sequence[Outage]) -> Verd
 @requirement("DB-SURV-011", disruptive=True)
 def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
     """Verify the survival goals, and failover within the RTO when the primary region is lost."""
+    # PostgreSQL has one primary for all databases, which moves with each failover.
+    primaries = primary_regions(database_of(plan), database.goals) if database.engine == COCKROACHDB else []
     relevant = [
         outage
         for outage in select_outages(outages, (*PROCESS_FAILURES, *PARTITIONS), regions=1)
-        if outage.primary and outage.primary in outage.regions
+        if outage.regions[0] in (primaries or [outage.primary])
     ]
     violations, gaps = _check_goals(plan, database)
     if outages and not relevant and not violations and all(outage.primary for outage in outages):
         return not_tested("", "needs an outage of the primary region", opt_in=True)
-    return _judge(plan, relevant, "the primary region is lost", gaps, violations)
+    lost = {outage.regions[0] for outage in relevant}
+    untested = [f"the loss of the primary region {name} was not tested" for name in primaries if name not in lost]
+    return _judge(plan, relevant, "the primary region is lost", gaps, violations, warnings=untested)
 
 
 @requirement("DB-SURV-014", disruptive=True)
@@ -141,9 +146,8 @@ def _judge(
                 all_gaps += sample_size_gaps(outage, availability)
             elif availability.exceeds(budget, outage):
                 suffix = "" if availability.resumed else ", until the fault was healed"
-                all_violations.append(
-                    Finding(subject, expected, f"unavailable for {availability.downtime:.1f} s{suffix}", _SLOW_FAILOVER)
-                )
+                observed = f"unavailable for {availability.downtime:.1f} s{suffix}; {format_failed_share([outage])}"
+                all_violations.append(Finding(subject, expected, observed, _SLOW_FAILOVER))
             elif not availability.resumed and availability.downtime <= budget:
                 observed = (
                     f"unavailable for {availability.downtime:.1f} s; the fault was healed before the RTO budget expired"
@@ -157,7 +161,7 @@ def _judge(
         slowest = max(measurements, key=lambda availability: availability.downtime)
         canaries = "".join(f", {name} {downtime:.1f} s" for name, downtime in user_data.canaries.items())
         summary = f"RTO {slowest.downtime:.1f} s (budget {budget:g} s; {slowest.subject}){canaries}. "
-        summary += _describe_rpo(plan, relevant)
+        summary += f"{_describe_rpo(plan, relevant)}; {format_failed_share(complete)}"
     return conclude_outages(
         expected=f"When {condition}, the other regions resume reads and writes within the RTO of {budget:g} s",
         outages=relevant,
@@ -242,6 +246,9 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
         interruptions, remarks = _check_rejoin_downtime(plan, outage)
         violations += interruptions
         warnings += remarks
+        canaries = check_canaries_after_healing(plan, outage)
+        violations += canaries.violations
+        gaps += canaries.gaps
     return conclude_outages(
         expected=f"The database is fully replicated within {limit:g} s of healing, without intervention",
         outages=relevant,

@@ -9,6 +9,7 @@ from enum import Enum
 from itertools import accumulate, pairwise, zip_longest
 
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
+from meshproof.analysis.survival.interruptions import Interruption, find_interruptions
 from meshproof.model.facts.operation import READS, Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
@@ -49,7 +50,7 @@ class Availability:
     Attributes:
         baseline_acks: the number of acknowledgements in steady state.
         since: the start of the downtime.
-        until: its end: an acknowledgement, or the start of healing.
+        until: its end: the acknowledgement after the last interruption, or the start of healing.
         resumed: whether an acknowledgement ended it.
         outage_acks: the acknowledgements from then until healing; from injection if the downtime was negligible.
         attempted: whether an operation was in flight during the downtime.
@@ -115,6 +116,29 @@ def _longest_table_stall(outage: Outage, region: str, since: float, until: float
     return max((longest_stall(operations, since, until) for operations in tables.values()), default=0.0)
 
 
+def _longest_table_downtime(outage: Outage, region: str, since: float, until: float) -> float:
+    tables = by_data((op for op in outage.operations if not op.declined), region)
+    return max((longest_downtime(outage, operations, since, until) for operations in tables.values()), default=0.0)
+
+
+def longest_downtime(outage: Outage, operations: Sequence[Operation], since: float, until: float) -> float:
+    """Return the longest stall or interruption (s) in a window of one client's operations, sorted by completion."""
+    interruptions = _interruptions(outage, operations, since, until)
+    return max([longest_stall(operations, since, until), *(each.seconds for each in interruptions)])
+
+
+def _interruptions(outage: Outage, operations: Sequence[Operation], since: float, until: float) -> list[Interruption]:
+    """Find one client's interruptions. Its pace in the baseline determines what is a stall."""
+    # A refusal is no effect of the fault, and must not turn the service between two of them into downtime.
+    responses = [op.completed for op in operations if not is_error(op) or refusal_of(op)]
+    errors = [op.completed for op in operations if is_error(op) and not refusal_of(op)]
+    steady = bisect_left(responses, outage.at(Milestone.STEADY) or outage.origin)
+    injected = bisect_left(responses, outage.at(Milestone.INJECTING) or outage.origin)
+    stall = JITTER_S + _longest_interval(responses[steady:injected])
+    found = find_interruptions(responses, errors, since=since, until=until, stall=stall)
+    return [each for each in found if _blocked(operations, each)]  # and not merely idle
+
+
 def measure_availability(
     outage: Outage, region: str, work: AccessType, until: Milestone = Milestone.HEALING
 ) -> Availability | None:
@@ -129,11 +153,11 @@ def measure_availability(
     worst = whole
     for table, operations in by_data(outage.operations, region).items():
         selected = select_operations(operations, region, work)
-        part = _measure(outage, selected, region, work, until) if selected else None
+        part = _measure_client(outage, selected, region, work, until) if selected else None
         if part and part.downtime > worst.downtime and _blocked(operations, part) > whole.downtime:
             worst = replace(whole, since=part.since, until=part.until, resumed=part.resumed, data=table)
     healing, ended = outage.at(until), outage.at(Milestone.ENDED)
-    stall = _longest_table_stall(outage, region, healing, ended) if healing and ended else 0.0
+    stall = _longest_table_downtime(outage, region, healing, ended) if healing and ended else 0.0
     return replace(worst, rejoin_downtime=max(whole.rejoin_downtime, stall))
 
 
@@ -145,11 +169,11 @@ def measure_data(outage: Outage, operations: Sequence[Operation], regions: Itera
         for name, own in by_data(operations, region).items()
         for work in AccessType
         if (selected := select_operations(own, region, work))
-        and (part := _measure(outage, selected, region, work, Milestone.HEALING))
+        and (part := _measure_client(outage, selected, region, work, Milestone.HEALING))
     ]
 
 
-def _blocked(operations: Iterable[Operation], pause: Availability) -> float:
+def _blocked(operations: Iterable[Operation], pause: Availability | Interruption) -> float:
     """Return the time (s) from the first to the last operation that failed or was slow during a pause."""
     bad = [
         op
@@ -158,6 +182,22 @@ def _blocked(operations: Iterable[Operation], pause: Availability) -> float:
         if is_error(op) or op.completed - op.invoked > JITTER_S
     ]
     return min(pause.until, max(op.completed for op in bad)) - min(op.invoked for op in bad) if bad else 0.0
+
+
+def _measure_client(
+    outage: Outage, operations: Sequence[Operation], region: str, work: AccessType, until: Milestone
+) -> Availability | None:
+    """Like `_measure`, for one table or canary: downtime lasts from its first interruption to the end of its last."""
+    longest = _measure(outage, operations, region, work, until)
+    if longest is None:
+        return None
+    injected, healing = outage.times(Milestone.INJECTING, until)
+    interruptions = _interruptions(outage, operations, min(injected, longest.since), healing)
+    if not interruptions:
+        return longest
+    end = interruptions[-1].until
+    overall = replace(longest, since=interruptions[0].since, until=end, resumed=end < healing)
+    return overall if overall.downtime > longest.downtime else longest
 
 
 def _measure(
@@ -209,6 +249,17 @@ def format_errors(operations: Iterable[Operation]) -> str:
     """Format error counts by category: "57P01 8, connection refused 6", or "none"."""
     kinds = Counter(_error_category(operation) for operation in operations if is_error(operation))
     return format_list((f"{kind} {number}" for kind, number in kinds.most_common()), limit=5) or "none"
+
+
+def format_failed_share(outages: Iterable[Outage]) -> str:
+    """Format the share of the surviving regions' operations that failed between injection and healing."""
+    operations: list[Operation] = []
+    for outage in outages:
+        injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
+        survivors = (op for op in outage.operations if op.region not in outage.regions)
+        operations += (op for op in survivors if op.completed > injected and op.invoked < healing)
+    share = sum(map(is_error, operations)) / max(1, len(operations))
+    return f"{share:.1%} of the surviving regions' {pluralize(len(operations), 'operation')} failed"
 
 
 def format_engine(outages: Sequence[Outage]) -> str:
@@ -344,7 +395,7 @@ class DowntimeRow:
     """The downtime of reads or writes in one region. Durations are in seconds.
 
     Attributes:
-        downtime: the longest interval without an acknowledgement until healing.
+        downtime: the measured RTO; see `measure_availability`.
         budgeted_downtime: the value compared with `budget`: `downtime`, or the longest stall in a hitless mode.
         budget: None if the region need not be available.
         resumed: whether service resumed before healing.

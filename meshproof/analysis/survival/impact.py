@@ -1,19 +1,29 @@
 """Predict which data an outage leaves without a quorum, and compare that with unavailable ranges and canaries."""
 
 import shlex
+from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from meshproof.analysis.formation.members import database_of, member_of
 from meshproof.analysis.formation.placement import by_actual_region, is_shared, loses_quorum, placement_gaps
-from meshproof.analysis.survival.availability import HITLESS_MODES, format_errors, measure_data
+from meshproof.analysis.survival.availability import (
+    HITLESS_MODES,
+    by_data,
+    excused_time,
+    format_errors,
+    is_error,
+    longest_downtime,
+    measure_data,
+)
 from meshproof.analysis.survival.outages import surviving_regions
 from meshproof.model.facts import COCKROACHDB, Database, Impact, Milestone, Outage, Placement, RangeSample
-from meshproof.model.facts.database import split_owner
+from meshproof.model.facts.database import TEMPORARY_PREFIX, SurvivalGoal, split_owner
 from meshproof.model.facts.operation import CANARY
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, grouped, pluralize
-from meshproof.model.plan import Plan
+from meshproof.model.plan import DatabasePlan, Plan
+from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding
 
 SYSTEM, UNKNOWN, ALL = "system", "unknown", "all"
@@ -41,6 +51,8 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     units = [unit for unit in database.placement if loses_quorum(plan, database, unit, regions, spared)]
     lost = grouped((name, unit.unit) for unit in units if not unit.dropped for name in _databases(unit))
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
+    if mode not in SINGLE_POD_MODES:  # a node counts a range as unavailable only if it has a replica of it
+        units = [unit for unit in units if any(each.region not in ("", *regions) for each in unit.replicas)]
     return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), len(units), unknown)
 
 
@@ -149,3 +161,40 @@ def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataF
             finding = Finding(outage.about(canary.subject), f"an RTO of at most {budget:g} s", observed)
             exceeded = canary.exceeds(budget, replace(outage, operations=tuple(queries)))
             (found.violations if exceeded else found.gaps).append(finding)
+
+
+def check_canaries_after_healing(plan: Plan, outage: Outage) -> UserDataFindings:
+    """Verify that the canaries stay available during the rejoin, and all work after it. Requires a recovered outage."""
+    found = UserDataFindings()
+    budget = plan.budgets.rto.total_seconds()
+    spared = spared_canaries(plan, outage.impact or Impact())
+    healing, recovered, ended = outage.times(Milestone.HEALING, Milestone.RECOVERED, Milestone.ENDED)
+    expected = f"at most {budget:g} s of downtime after healing"
+    for region in (each.name for each in plan.regions):
+        survived = region not in outage.regions
+        for name, queries in by_data(outage.canaries, region).items():
+            since = healing if survived and name in spared else recovered
+            downtime = longest_downtime(outage, queries, since, ended)
+            subject = outage.about(f"{name} in " + RegionRef(region))
+            errors = format_errors(op for op in queries if op.completed > since)
+            finding = Finding(subject, expected, f"unavailable for {downtime:.1f} s after healing (errors: {errors})")
+            excused = excused_time(replace(outage, operations=tuple(queries)), region, since, ended)
+            # In a restored region, it may be the client's own probe pod that has not returned.
+            if survived and downtime - excused > budget:
+                found.violations.append(finding)
+            elif downtime > budget or is_error(queries[-1]):
+                found.gaps.append(finding)
+    return found
+
+
+def primary_regions(database: DatabasePlan, goals: Iterable[SurvivalGoal]) -> list[str]:
+    """Return the primary regions of the user's databases, the most frequent first.
+
+    Those in `must_survive` decide, else those of the canaries, else all. A database without regions has none.
+    """
+    primaries = {goal.database: goal.primary for goal in goals if goal.primary}
+    users = [name for name in primaries if name != SYSTEM and not name.startswith(TEMPORARY_PREFIX)]
+    for names in (database.must_survive, [canary.database for canary in database.canaries], users):
+        if counts := Counter(primaries[name] for name in names if name in primaries):
+            return [region for region, _ in counts.most_common()]
+    return []

@@ -34,6 +34,8 @@ REQUIRED_MILESTONES = (
 _PROBE_MARGIN_S = 2.0
 """A probe's time is known only to within its timeout and the latency of the exec stream."""
 
+_RESTORED = "a controller restored it during the outage; set database.operator, and suspend GitOps reconciliation"
+
 _MISSING = {
     Milestone.STEADY: "no steady state was observed before the fault",
     Milestone.EFFECTIVE: "the fault was not observed to take effect",
@@ -82,7 +84,7 @@ def conclude_outages(
 
 
 def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
-    """Return gaps for missing milestones, the fields named in `parts` and a leaking partition."""
+    """Return gaps for missing milestones, the fields named in `parts` and an incomplete fault."""
     absent = [
         Finding(
             outage.about(), "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded")
@@ -94,20 +96,37 @@ def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
 
 
 def _leaks(outage: Outage) -> list[Finding]:
-    """Report probes that crossed a partition. An incomplete partition proves nothing about the database."""
+    """Report answers that the fault should have prevented. An incomplete fault proves nothing about the database."""
     effective, healing = outage.at(Milestone.EFFECTIVE), outage.at(Milestone.HEALING)
-    if outage.mode not in (OutageMode.ISOLATION, OutageMode.ONE_WAY) or effective is None or healing is None:
+    if outage.mode not in REGION_LOSS_MODES or effective is None or healing is None:
         return []
-    crossed = {
-        f"{path.source} -> {path.target}"
-        for path in outage.paths
-        if path.answered
-        and effective + _PROBE_MARGIN_S < path.at < healing - _PROBE_MARGIN_S
-        and (path.source in outage.regions) != (path.target in outage.regions)
-    }
-    return [
-        Finding(outage.about(), "a complete partition", f"TCP probes crossed it: {pair}") for pair in sorted(crossed)
-    ]
+    since = effective + _PROBE_MARGIN_S
+    until = healing - _PROBE_MARGIN_S
+    served = [op for op in _served_by_targets(outage) if effective < op.invoked and op.completed < healing]
+    if outage.mode in (OutageMode.ISOLATION, OutageMode.ONE_WAY):
+        # What a partitioned node tells its local clients is the subject of DB-SURV-003.
+        crossed = {f"SQL crossed it: {op.region} -> {op.node_region}" for op in served if op.region != op.node_region}
+        crossed.update(_crossing_probes(outage, since, until))
+        return [Finding(outage.about(), "a complete partition", observed) for observed in sorted(crossed)]
+    answers = {f"database node {op.node} in {op.node_region} still answered" for op in served}
+    for sample in outage.readiness:
+        if sample.ready and sample.region in outage.regions and effective < sample.at < until:
+            answers.add(f"pod {sample.region}/{sample.pod} was ready")
+    advice = _RESTORED if outage.mode is OutageMode.PODS else "the fault did not stop it"
+    return [Finding(outage.about(), "no answer from a lost node", f"{each}: {advice}") for each in sorted(answers)]
+
+
+def _served_by_targets(outage: Outage) -> Iterator[Operation]:
+    for operation in (*outage.operations, *outage.canaries):
+        if operation.result is OperationResult.OK and operation.node_region in outage.regions:
+            yield operation
+
+
+def _crossing_probes(outage: Outage, since: float, until: float) -> Iterator[str]:
+    for path in outage.paths:
+        crosses = (path.source in outage.regions) != (path.target in outage.regions)
+        if crosses and path.answered and since < path.at < until:
+            yield f"TCP probes crossed it: {path.source} -> {path.target}"
 
 
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:

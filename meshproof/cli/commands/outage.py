@@ -80,7 +80,7 @@ def plan(
                 lines.append(indent(f"REFUSED:   {error}", "   "))
     lines += [
         "",
-        "The primary region is the one that leads the temporary test database when an outage starts.",
+        "The primary region is that of your databases, or else the one that leads the temporary test database.",
         "Each outage starts when the database is fully replicated, and is predicted again just before it starts.",
         f"If the run is killed, `meshproof heal {fleet.plan.name}` rolls back.",
     ]

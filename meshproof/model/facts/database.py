@@ -12,6 +12,9 @@ from meshproof.model.facts.gap import Gap, Repetition
 COCKROACHDB, POSTGRESQL = "cockroachdb", "postgresql"
 """Engine names. PostgreSQL with Patroni and etcd is the lab's stand-in for CockroachDB."""
 
+TEMPORARY_PREFIX = "meshproof_tmp_"
+"""The start of the name of every SQL database that a run creates."""
+
 
 class NodeRole(str, Enum):
     """A node's replication role."""

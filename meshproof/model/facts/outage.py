@@ -121,7 +121,7 @@ class Impact:
 
     Attributes:
         lost: (database, its ranges that lose quorum). All system ranges count as the database "system".
-        ranges: the number of ranges that lose quorum, including those of dropped tables.
+        ranges: the number of ranges that lose quorum and keep a replica, including those of dropped tables.
         unknown: why the prediction is incomplete, or "".
     """
 
@@ -161,7 +161,7 @@ class Outage:
     Attributes:
         name: the experiment's name, such as "pods-us-east-1".
         regions: the regions that the fault targets.
-        primary: the region of the primary, or of the workload's leaseholders, before the fault; "" if unknown.
+        primary: the primary region of the user's data, or else of the workload, before the fault; "" if unknown.
         operations: the history of all clients, from the baseline until after recovery.
         finals: the final reads of every key from every region.
         rereads: later reads, from every region, of the ledgers of earlier outages.

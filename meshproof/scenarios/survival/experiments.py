@@ -42,7 +42,7 @@ class TargetRegions(Enum):
     """The region that the experiment names."""
 
     PRIMARY = "primary"
-    """The region of the primary or of the workload's leaseholders."""
+    """The primary region of the user's data, or else of the workload."""
 
     OTHERS = "others"
     """Two non-primary regions. With three regions, this leaves the primary without a quorum."""

@@ -29,6 +29,7 @@ from meshproof.analysis.survival.impact import (
     spared_canaries,
     unavailable_ranges,
 )
+from meshproof.analysis.survival.interruptions import STABLE_S
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
@@ -342,8 +343,6 @@ class _ExperimentRun:
                 since = self._mark(Milestone.EFFECTIVE)
                 writers = self._start_minority_requests(history, sessions, stack)
                 self._observe(history, samples, targets, since, writers)
-                if order.mode is OutageMode.PODS:
-                    self._gaps += reverted_outage_gaps(samples, targets, since)
                 if self._takes_majority:
                     self._restore_quorum(history, targets)
             finally:
@@ -466,7 +465,8 @@ class _ExperimentRun:
 
     def _wait_for_recovery(self, history: HistoryRecorder) -> None:
         """Wait for full replication, also past its budget: data loss matters most after the hardest outage."""
-        budgets, timing, healed = self._context.plan.budgets, self._context.timing, time.monotonic()
+        healed = time.monotonic()
+        budgets = self._context.plan.budgets
         database = self._context.database
         within = budgets.rejoin + OVERRUN + database.limits.settle
         self._health_error = poll(database.unhealthy_reason, until=lambda error: not error, within=within)
@@ -478,15 +478,22 @@ class _ExperimentRun:
         if self._multi_active:
             self._workload.local = True
             self._workload.reconnect()
-        recovered = self._mark(Milestone.RECOVERED)
-        # DB-SURV-004 needs acknowledgements in the restored regions after recovery, not only during it.
-        history.wait(
-            lambda: (
-                history.min_acknowledged(self._regions, healed) >= timing.min_acks
+        self._observe_recovered(history, healed, recovered=self._mark(Milestone.RECOVERED))
+
+    def _observe_recovered(self, history: HistoryRecorder, healed: float, recovered: float) -> None:
+        """Wait until every client has service that lasts, or for long enough to show that one exceeds the RTO."""
+        timing = self._context.timing
+        stable = min(STABLE_S, self._durations.hold.total_seconds())
+
+        def is_stable() -> bool:
+            return (
+                all(op.completed >= recovered + stable for op in history.last_acks(self._regions))
+                and not any(map(is_error, history.completed_since(time.monotonic() - stable)))
+                and history.min_acknowledged(self._regions, healed) >= timing.min_acks
                 and history.min_acknowledged(self._regions, recovered) >= timing.min_recovered_acks
-            ),
-            budgets.rto,
-        )
+            )
+
+        history.wait(is_stable, timedelta(seconds=stable) + self._context.plan.budgets.rto + OVERRUN)
 
     def _read(
         self, history: HistoryRecorder, regions: Sequence[str], queries: Sequence[tuple[OperationType, str]]
@@ -559,13 +566,6 @@ def _require_healthy(database: DatabaseAdapter, within: timedelta) -> None:
         raise PreconditionError(
             f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s: {health_error}"
         )
-
-
-def reverted_outage_gaps(samples: MonitorSamples, regions: Sequence[str], since: float) -> list[Gap]:
-    """Return a gap for each pod that was ready although the outage should have kept it down."""
-    ready = {(sample.region, sample.pod) for sample in list(samples.readiness) if sample.ready and sample.at > since}
-    error = "a controller restored it during the outage; set database.operator, and suspend GitOps reconciliation"
-    return [Gap(region, f"pod {pod}", error) for region, pod in sorted(ready) if region in regions]
 
 
 def any_ready(samples: MonitorSamples, region: str) -> bool:

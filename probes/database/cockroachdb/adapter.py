@@ -13,6 +13,7 @@ from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import THROTTLED, explain_refusal
+from meshproof.analysis.survival.impact import primary_regions
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     COCKROACHDB,
@@ -210,10 +211,12 @@ class CockroachDB:
         return sum(status == console.OK for _, status in self._console.readiness(self._members))
 
     def primary_region(self) -> str:
-        """Return the region with most of the workload's leases, or else its configured primary region."""
+        """Return the primary region of the user's data; without one, that of the workload's leases or database."""
         try:
             with closing(self._any_session(SYSTEM_DATABASE)) as session:
                 query = self._status_query(session)
+                if primary := self._user_primary(query):
+                    return primary
                 with ignore_errors("reading the leaseholders", DatabaseError):
                     if leaders := list(filter(None, statements.read_lease_regions(query, self.database))):
                         return max(leaders, key=leaders.count)
@@ -222,6 +225,13 @@ class CockroachDB:
                 )
         except DatabaseError:
             return ""
+
+    def _user_primary(self, query: QueryFunction) -> str:
+        """Return the main primary region of the user's databases, or "" if none is known."""
+        with ignore_errors("reading the primary regions", DatabaseError):
+            primaries = primary_regions(self._plan, statements.read_goals(query))
+            return next((region for region in primaries if region in self._regions), "")
+        return ""
 
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Query the readiness endpoint of every pod in a region."""
@@ -380,15 +390,16 @@ class CockroachDB:
 
     def _recreate_database(self) -> str:
         """Recreate the workload database. Return the error that rejected SURVIVE REGION FAILURE, or ""."""
-        first, *others = self._regions
-        goal = (
-            f'CREATE DATABASE {self.database} PRIMARY REGION "{first}"',
-            *(f'ALTER DATABASE {self.database} ADD REGION "{region}"' for region in others),
-            f"ALTER DATABASE {self.database} SURVIVE REGION FAILURE",
-        )
         drop = f"DROP DATABASE IF EXISTS {self.database} CASCADE"
         with closing(self._any_session(SYSTEM_DATABASE)) as session:
             _drop_abandoned(session)
+            # With the user's primary region, the workload loses its leases in the same outage as the user's data.
+            primary = self._user_primary(self._status_query(session)) or self._regions[0]
+            goal = (
+                f'CREATE DATABASE {self.database} PRIMARY REGION "{primary}"',
+                *(f'ALTER DATABASE {self.database} ADD REGION "{each}"' for each in self._regions if each != primary),
+                f"ALTER DATABASE {self.database} SURVIVE REGION FAILURE",
+            )
             try:
                 session.query(drop, within=DDL_TIMEOUT)
                 for statement in goal:

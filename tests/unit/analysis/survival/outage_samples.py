@@ -84,6 +84,7 @@ def outage(
     )  # fmt: skip
     pods = tuple(pod(region) for region in REGIONS)
     partitioned = mode in (OutageMode.ISOLATION, OutageMode.ONE_WAY)
+    unready = EFFECTIVE + 8 if mode in (OutageMode.ISOLATION, OutageMode.ONE_WAY) else EFFECTIVE
     record = Outage(
         name=name,
         engine="postgresql",
@@ -114,7 +115,7 @@ def outage(
             for b in REGIONS
         ),
         readiness=tuple(
-            ReadinessSample(float(at), region, "cockroachdb-0", not (region in lost and EFFECTIVE + 8 < at < HEALED))
+            ReadinessSample(float(at), region, "cockroachdb-0", not (region in lost and unready < at < HEALED))
             for at in range(int(ENDED))
             for region in REGIONS
         ),

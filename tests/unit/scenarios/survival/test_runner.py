@@ -18,7 +18,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.provision.outages import OutageError
 from meshproof.scenarios.survival.experiments import Experiment, TargetRegions
 from meshproof.scenarios.survival.monitor import MonitorSamples
-from meshproof.scenarios.survival.runner import PreconditionError, all_unready, reverted_outage_gaps
+from meshproof.scenarios.survival.runner import PreconditionError, all_unready
 from meshproof.scenarios.survival.workload import OperationGenerator, WorkloadKeys
 from meshproof.storage.serialization import from_json, to_json
 from meshproof.suites.survival.test_quorum import test_quorum_loss_stops_writes_without_data_loss
@@ -279,5 +279,3 @@ def test_unsampled_pods_are_not_unready():
 def test_ready_response_during_an_outage():
     samples = MonitorSamples(readiness=[ReadinessSample(2, "a", "db", True), ReadinessSample(4, "a", "db", None)])
     assert not all_unready(samples, ["a"], since=1), "a later timeout does not revoke it"
-    assert [gap.subject for gap in reverted_outage_gaps(samples, ["a"], since=1)] == ["pod db"]
-    assert reverted_outage_gaps(samples, ["a"], since=3) == []

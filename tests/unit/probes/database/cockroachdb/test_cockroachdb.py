@@ -65,7 +65,14 @@ def test_healthy_cluster_keeps_no_temporary_database(cluster, database, plan):
     assert set(cluster.databases) == {"defaultdb", "shop", "system"}
 
 
-def test_primary_region_follows_leases(cluster, database):
+def test_workload_takes_the_primary_region_of_the_users_data(cluster, database):
+    cluster.databases["shop"] = ("us-west-1", *cluster.databases["shop"][1:])
+    database.prepare()
+    assert database.primary_region() == cluster.databases[database.database][0] == "us-west-1"
+
+
+def test_primary_region_follows_leases_if_the_users_data_has_none(cluster, database):
+    cluster.databases["shop"] = (None, (), None)
     database.prepare()
     cluster.ranges[-2].leaseholder = 4
     assert database.primary_region() == "us-east-2"

@@ -1,0 +1,63 @@
+"""Find the periods in which one client's service was down or unreliable. A few successes do not end such a period."""
+
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+
+STABLE_S = 10.0
+"""Service has resumed when it has had no error and no stall for this long (s)."""
+
+NEGLIGIBLE_S = 5.0
+"""Errors and stalls that add up to no more than this (s), such as one reconnection, are not an interruption."""
+
+
+@dataclass(frozen=True)
+class Interruption:
+    """Errors and stalls less than `STABLE_S` apart. Times are seconds on the monotonic clock.
+
+    Attributes:
+        since: the last acknowledgement before them, or the start of the window.
+        until: the first acknowledgement after them, or the end of the window.
+        unavailable: the part of that time that the errors and stalls took up (s).
+    """
+
+    since: float
+    until: float
+    unavailable: float
+
+    @property
+    def seconds(self) -> float:
+        """The length, including the short periods of service within it."""
+        return self.until - self.since
+
+
+def find_interruptions(
+    responses: Sequence[float], errors: Sequence[float], *, since: float, until: float, stall: float
+) -> list[Interruption]:
+    """Return the interruptions in a window, in order.
+
+    Args:
+        responses: the sorted times at which the database served an operation.
+        errors: the sorted times at which an operation failed.
+        since: the start of the window.
+        until: its end.
+        stall: a longer interval (s) between two responses is a stall.
+    """
+    times = [since, *(at for at in responses if since < at < until), until]
+    found: list[Interruption] = []
+    for start, end in _unavailable_intervals(times, errors, stall):
+        if found and start - found[-1].until < STABLE_S:
+            found[-1] = Interruption(found[-1].since, end, unavailable=found[-1].unavailable + end - start)
+        else:
+            found.append(Interruption(start, end, unavailable=end - start))
+    return [each for each in found if each.unavailable > NEGLIGIBLE_S]
+
+
+def _unavailable_intervals(
+    times: Sequence[float], errors: Sequence[float], stall: float
+) -> Iterator[tuple[float, float]]:
+    for start, end in pairwise(times):
+        has_error = bisect_right(errors, end) > bisect_right(errors, start)
+        if has_error or end - start > stall:
+            yield start, end
