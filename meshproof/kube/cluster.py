@@ -4,13 +4,12 @@ import json
 import re
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import CancelledError
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from http import HTTPStatus
-from typing import Any, TypeAlias
 from urllib.parse import urlencode
 
 from urllib3 import BaseHTTPResponse
@@ -28,13 +27,18 @@ from meshproof.kube.errors import (
 )
 from meshproof.kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, describe_command, run_to_completion
 from meshproof.kube.multiplex import MultiplexedStream
+from meshproof.kube.objects import KubeObject, ObjectList, Transform, trim
 from meshproof.kube.retries import RequestPolicy
 from meshproof.kube.transport import Transport, retry_after, status_message
+from meshproof.kube.view import ClusterView
 from meshproof.logs import ignore_errors, log_unparsed, timed
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.resources import KubeResource, creating, record_deletion
 
-KubeObject: TypeAlias = dict[str, Any]
+__all__ = ["MAX_CONCURRENT_EXECS", "Cluster", "KubeObject"]
+
+PAGE_SIZE = 500
+"""Objects per response, as in kubectl."""
 
 MAX_CONCURRENT_EXECS = 8
 """Per cluster. More add no throughput; with 32, a real node completed only 2 per second.
@@ -62,17 +66,20 @@ def _is_refusal(error: BaseException) -> bool:
 class Cluster:
     """One region's API server. Thread-safe. Requests raise ApiError, after the retries that `policy` allows.
 
+    With `mesh_namespaces`, cluster-wide lists are read from the `view`, which keeps the pods of these namespaces whole.
+
     Attributes:
         server: the API server's URL.
         authorities: the trusted CA certificates as PEM; "" for the system's.
         description: region, server, proxy and context, for messages.
         policy: the timeout and retries of its requests.
+        view: its nodes, pods, Services and EndpointSlices, and their changes.
 
     Raises:
         KubeconfigError: the context cannot be used.
     """
 
-    def __init__(self, handle: ClusterHandle) -> None:
+    def __init__(self, handle: ClusterHandle, mesh_namespaces: Collection[str] = ()) -> None:
         try:
             self._transport = transport = Transport(handle.kubeconfig, handle.context)
         except KubeconfigError as error:
@@ -82,6 +89,8 @@ class Cluster:
         proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
         self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
         self.policy = RequestPolicy(handle.request_timeout)
+        self.view = ClusterView(self, mesh_namespaces)
+        self._reads_view = bool(mesh_namespaces)
         self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
         self._streams: dict[tuple[str, str], MultiplexedStream] = {}
         self._streams_lock = threading.Lock()
@@ -89,6 +98,7 @@ class Cluster:
 
     def close(self) -> None:
         """Close all idle connections and streams."""
+        self.view.close()
         while self._streams:
             self._streams.popitem()[1].close()
         self._transport.close()
@@ -109,8 +119,29 @@ class Cluster:
         return self._request("GET", path, query)
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
-        """List the items of a collection."""
-        return self.get(path, **query).get("items") or []
+        """Return the items of a collection, from the `view` if it has them. They must not be modified."""
+        viewed = self.view.items(path, **query) if self._reads_view else None
+        return self.list_pages(path, **query).items if viewed is None else viewed
+
+    def list_pages(self, path: str, transform: Transform = trim, /, **query: str) -> ObjectList:
+        """List a collection on the server, and transform the items of each page before requesting the next.
+
+        If the continue token expires, the list starts again once. To continue would mix two states of the cluster.
+        """
+        with suppress_status(HTTPStatus.GONE):
+            return self._list_pages(path, transform, query)
+        return self._list_pages(path, transform, query)
+
+    def _list_pages(self, path: str, transform: Transform, query: dict[str, str]) -> ObjectList:
+        items: list[KubeObject] = []
+        query = {"limit": str(PAGE_SIZE)} | query
+        while True:
+            page = self.get(path, **query)
+            items += map(transform, page.pop("items", None) or ())
+            metadata = page.get("metadata") or {}
+            if not metadata.get("continue"):
+                return ObjectList(items, metadata.get("resourceVersion", ""))
+            query["continue"] = metadata["continue"]
 
     def has_namespace(self, name: str) -> bool:
         """Return whether the namespace exists."""
@@ -175,9 +206,8 @@ class Cluster:
         """
         deadline = deadline_in(within)
         if not since:
-            listed = self.get(path, **query)
-            yield from (("ADDED", item) for item in listed.get("items") or [])
-            since = listed["metadata"]["resourceVersion"]
+            items, since = self.list_pages(path, **query)
+            yield from (("ADDED", item) for item in items)
         while (remaining := deadline - time.monotonic()) > 0:
             query |= {"watch": "true", "resourceVersion": since, "timeoutSeconds": str(int(remaining) + 1)}
             response = self.policy.call(partial(self._send, "GET", path, query, None, stream_for=remaining))
@@ -186,14 +216,29 @@ class Cluster:
                 ignore_errors(f"watching {path}", ReadTimeoutError, ProtocolError),
                 response,
             ):
-                for event in map(json.loads, filter(bytes.strip, response)):
-                    resource = event["object"]
-                    if event["type"] == "ERROR":
-                        raise ApiError(
-                            self.region, f"watch {path}", resource.get("code", 0), resource.get("message", "")
-                        )
+                for event, resource in self._events(path, response):
                     since = resource["metadata"]["resourceVersion"]
-                    yield event["type"], resource
+                    yield event, resource
+
+    def watch_once(self, path: str, *, since: str, period: timedelta) -> Iterator[tuple[str, KubeObject]]:
+        """Yield the events and bookmarks of one watch request. It is not retried, and a broken one is an ApiError."""
+        seconds = int(period.total_seconds())
+        query = {
+            "watch": "true",
+            "allowWatchBookmarks": "true",
+            "resourceVersion": since,
+            "timeoutSeconds": str(seconds),
+        }
+        with self._api_errors(f"watch {path}"), self._send("GET", path, query, None, stream_for=seconds) as response:
+            yield from self._events(path, response)
+
+    def _events(self, path: str, response: BaseHTTPResponse) -> Iterator[tuple[str, KubeObject]]:
+        for event in map(json.loads, filter(bytes.strip, response)):
+            resource = event.get("object", {})
+            if event.get("type", "ERROR") == "ERROR":
+                reason = resource.get("message", "the response is not a watch event")
+                raise ApiError(self.region, f"watch {path}", resource.get("code", 0), reason)
+            yield event["type"], resource
 
     def _request(self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None = None) -> KubeObject:
         def attempt() -> KubeObject:

@@ -27,6 +27,7 @@ from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.credentials import Credential, CredentialSource, impersonation_headers
 from meshproof.kube.errors import KubeconfigError
 from meshproof.kube.proxy import checked_url, proxy_for
+from meshproof.kube.rate_limit import TokenBucket
 from meshproof.kube.redaction import redact, register
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ _LOADER_LOCK = threading.Lock()
 
 
 class Transport:
-    """The API server of a kubeconfig context. Thread-safe. Redirects are not followed.
+    """The API server of a kubeconfig context. Thread-safe and rate-limited. Redirects are not followed.
 
     Attributes:
         server: its URL, without a trailing slash.
@@ -72,6 +73,7 @@ class Transport:
         self._server_name = cluster.tls_server_name
         self._headers = [("User-Agent", USER_AGENT), *impersonation_headers(user)]
         self._credentials = CredentialSource(user, cluster)
+        self._rate_limit = TokenBucket()
         self._lock = threading.Lock()
         self._clients: dict[Credential, ApiClient] = {}
         self._authenticate()
@@ -118,6 +120,8 @@ class Transport:
 
         def send(client: ApiClient) -> urllib3.BaseHTTPResponse:
             headers = urllib3.HTTPHeaderDict({"Accept": "application/json", "Content-Type": content_type})
+            if not stream:  # a compressing proxy would hold back the events of a watch
+                headers["Accept-Encoding"] = "gzip"
             headers.extend([(name, _as_utf8(value)) for name, value in self._headers_of(client)])
             try:
                 response: urllib3.BaseHTTPResponse = client.call_api(method, url, headers, body, None, timeout).response
@@ -127,6 +131,7 @@ class Transport:
                 response.read(cache_content=True)
             return response
 
+        self._rate_limit.acquire()
         credential, client = self._authenticate()
         response = send(client)
         if response.status == HTTPStatus.UNAUTHORIZED and self._renew(credential):
@@ -158,6 +163,7 @@ class Transport:
                 redirect_limit=0,
             )
 
+        self._rate_limit.acquire()
         credential, client = self._authenticate()
         try:
             return upgrade(client)

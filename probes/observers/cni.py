@@ -135,6 +135,7 @@ def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
     yield from (RbacRule(verb, "", "services", scope.fleet.probe_namespace, purpose) for verb in ("create", "delete"))
     if scope.cni is Cni.CALICO_BGP:
         yield RbacRule("list", "discovery.k8s.io", "endpointslices", None, purpose)
+        yield RbacRule("watch", "discovery.k8s.io", "endpointslices", None, purpose, optional=True)
         yield RbacRule("create", "authorization.k8s.io", "subjectaccessreviews", None, "to audit remote clusters")
         yield RbacRule("get", "", "pods/log", scope.cni_namespace, "to read remote cluster status from Typha's log")
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TypeVar
 
+from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
@@ -80,7 +81,9 @@ class Clusters:
         """
         with self._lock:
             if region not in self._clients:
-                self._clients[region] = Cluster(self.fleet.cluster(region))
+                handle = self.fleet.cluster(region)
+                namespaces = {self.fleet.probe_namespace, *mesh_namespaces(self.fleet.plan, region)}
+                self._clients[region] = Cluster(handle, namespaces)
                 self._clients[region].policy.deadline = self.deadline
             return self._clients[region]
 

@@ -137,11 +137,16 @@ BASE_RULES = (
 )
 """What the preflight check itself needs."""
 
+VIEW_RULES = tuple(
+    RbacRule("watch", "", resource, None, "to follow changes without listing again", optional=True)
+    for resource in ("nodes", "pods", "services")
+)
+
 
 def run_roles(scope: RbacScope) -> Iterator[FeatureRole]:
     """Yield the roles that belong to no observer: those for the preflight check, the probe pods and outages."""
     fleet, namespace = scope.fleet, scope.fleet.probe_namespace
-    yield FeatureRole("verifier", BASE_RULES)
+    yield FeatureRole("verifier", (*BASE_RULES, *VIEW_RULES))
     if scope.has(Capability.PROBE_PODS):
         quotas = RbacRule("list", "", "resourcequotas", namespace, "to check that all probe pods fit", optional=True)
         selectors = selector_rules(namespace) if fleet.pod_settings.labels else ()

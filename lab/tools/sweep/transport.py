@@ -27,6 +27,7 @@ import pytest
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.view import ClusterView
 from meshproof.lab.tools.sweep.failures import INJECTED, REPEAT, Failure, failures_of
 from meshproof.probes.runtime import vantage_point
 from meshproof.probes.runtime.agent_bundle import BOOT, agent_program
@@ -100,6 +101,7 @@ class SweepTransport:
                 (ThreadPoolExecutor, "submit", self._submit),
             ):
                 patch.setattr(owner, name, _around(getattr(owner, name), wrapper))
+            _bypass_view(patch)
             patch.setattr(secrets, "token_bytes", lambda size: hashlib.shake_128(b"%a" % (_position(),)).digest(size))
             if self.send != "all":
                 _skip_sleep(patch)
@@ -198,6 +200,13 @@ def _position() -> Position:
     site = " ".join(_callers())
     visits[site] += 1
     return (*parent, site, str(visits[site]))
+
+
+def _bypass_view(patch: pytest.MonkeyPatch) -> None:
+    """Make every list a request that can fail, as it is after a watch has broken. Nothing changes meanwhile."""
+    patch.setattr(Cluster, "items", lambda cluster, path, **query: cluster.list_pages(path, **query).items)
+    patch.setattr(ClusterView, "mark", lambda *_: 0.0)
+    patch.setattr(ClusterView, "changes", lambda *_, **__: [])
 
 
 def _skip_sleep(patch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from meshproof.probes.observers.cilium.api import split_outputs
 
 
 def check(nodes):
-    violations = [Finding(node, "Ready", "not Ready") for node in nodes]
+    violations = [Finding(node["name"], "Ready", "not Ready") for node in nodes]
     return conclude(expected="all nodes are Ready", examined=1, violations=violations)
 
 
@@ -38,7 +38,7 @@ def test_detects_swallowed_errors(monkeypatch, swallows, flips):
             raise
 
     monkeypatch.setattr("meshproof.lab.tools.sweep.recording.observe", observe)
-    monkeypatch.setattr(Cluster, "_send", lambda *_: SimpleNamespace(data=b'{"items": ["node-1"]}'))
+    monkeypatch.setattr(Cluster, "_send", lambda *_: SimpleNamespace(data=b'{"items": [{"name": "node-1"}]}'))
     recording = SweepRecording(SimpleNamespace(plan=None), "run", None, [Check(check, {"requirement": ("X-1",)})])
     recording.facts["nodes"] = recording.record("nodes", None)
     monkeypatch.setattr(Cluster, "_send", lambda *_: pytest.fail("a replay sends nothing"))

@@ -1,0 +1,84 @@
+"""API objects as plain JSON, and their reduction to the fields that observers read."""
+
+import json
+from collections.abc import Callable, Collection, Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple, TypeAlias
+
+KubeObject: TypeAlias = dict[str, Any]
+Transform: TypeAlias = Callable[[KubeObject], KubeObject]
+
+
+class ObjectList(NamedTuple):
+    """The items of a collection at one resourceVersion."""
+
+    items: list[KubeObject]
+    version: str
+
+
+def _fields(*whole: str, **partly: Mapping[str, Any]) -> dict[str, Any]:
+    return {**dict.fromkeys(whole), **partly}
+
+
+_CONTAINER = _fields("name", "ports", "resources", "restartPolicy")
+_POD_SUMMARY = _fields(
+    metadata=_fields(
+        *("namespace", "name", "uid", "labels", "ownerReferences", "creationTimestamp", "deletionTimestamp"),
+        annotations=_fields(
+            "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/network-status", "v1.multus-cni.io/default-network"
+        ),
+    ),
+    spec=_fields(
+        *("nodeName", "serviceAccountName", "hostname", "subdomain", "overhead", "resources"),
+        containers=_CONTAINER,
+        initContainers=_CONTAINER,
+    ),
+    status=_fields(
+        *("phase", "reason", "podIP", "podIPs"),
+        conditions=_fields("type", "status", "reason"),
+        containerStatuses=_fields("name", "ready", "restartCount", state=_fields(waiting=_fields("reason"))),
+    ),
+)
+
+
+def trim(item: KubeObject) -> KubeObject:
+    """Remove `managedFields`, often half of an object, in place."""
+    item.get("metadata", {}).pop("managedFields", None)
+    return item
+
+
+def reduce_node(node: KubeObject) -> KubeObject:
+    """`trim` a Node, and remove the list of its images."""
+    node.get("status", {}).pop("images", None)
+    return trim(node)
+
+
+def is_kept_whole(pod: KubeObject, namespaces: Collection[str]) -> bool:
+    """Return whether a pod is in one of the namespaces or, as every node agent is, in the host network."""
+    return pod["metadata"]["namespace"] in namespaces or bool(pod["spec"].get("hostNetwork"))
+
+
+def reduce_pod(pod: KubeObject, namespaces: Collection[str]) -> KubeObject:
+    """`trim` a pod that `is_kept_whole`. Of another, keep its identity, addresses, ports, requests and readiness."""
+    if is_kept_whole(pod, namespaces):
+        return trim(pod)
+    summary: KubeObject = _project(pod, _POD_SUMMARY)
+    for section in summary.values():
+        for key, value in section.items():
+            if not isinstance(value, str):
+                section[key] = _shared(json.dumps(value))
+    return summary
+
+
+def _project(value: Any, fields: Mapping[str, Any] | None) -> Any:
+    if fields is None or value is None:
+        return value
+    if isinstance(value, list):
+        return [_project(item, fields) for item in value]
+    return {key: _project(value[key], inner) for key, inner in fields.items() if key in value}
+
+
+@lru_cache(maxsize=1024)
+def _shared(text: str) -> Any:
+    """Return one object for equal values: the replicas of a workload differ in little but name and address."""
+    return json.loads(text)
