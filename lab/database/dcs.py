@@ -16,6 +16,13 @@ _DATA_BYTES = 64 << 20
 _HEARTBEAT_MS, _ELECTION_MS = 150, 1500
 """1.5 times etcd's defaults, to tolerate a busy host and still elect a leader quickly."""
 
+_SYSCTLS = [{"name": "net.ipv4.tcp_retries2", "value": "4"}]
+"""Abort a peer connection after 6 s without an acknowledgement.
+
+etcd 3.5 keeps it through a partition, and TCP's backoff then leaves it silent for up to as long again. Between two
+followers that goes unnoticed, until the next outage takes their leader and they cannot elect another.
+"""
+
 
 def member_host(plan: DatabasePlan, region: str) -> str:
     """Return the FQDN of the region's etcd member."""
@@ -42,7 +49,7 @@ def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: 
     spec = {
         "automountServiceAccountToken": False,
         "containers": [container],
-        "securityContext": {"runAsUser": UID, "runAsGroup": UID, "fsGroup": UID},
+        "securityContext": {"runAsUser": UID, "runAsGroup": UID, "fsGroup": UID, "sysctls": _SYSCTLS},
         "terminationGracePeriodSeconds": 5,
         "tolerations": TOLERATE_ALL,
         "volumes": [

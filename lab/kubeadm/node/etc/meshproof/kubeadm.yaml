@@ -36,7 +36,7 @@ KubeletConfiguration:
   # No cgroups for pods, whose CPU weights would override those of usr/local/sbin/oci-runtime.
   cgroupsPerQOS: false
   enforceNodeAllocatable: [none]
-  allowedUnsafeSysctls: [net.ipv4.tcp_syn_retries]
+  allowedUnsafeSysctls: [net.ipv4.tcp_syn_retries, net.ipv4.tcp_retries2]
   # Outages follow each other within seconds, and the default back-off would add up to minutes.
   featureGates: {KubeletCrashLoopBackOffMax: true}
   crashLoopBackOff: {maxContainerRestartPeriod: 2s}
