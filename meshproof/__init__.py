@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from meshproof.fixtures.checks import requirement as requirement
     from meshproof.model.facts.findings import gap_findings as gap_findings
+    from meshproof.model.facts.gap import FactFamily as FactFamily
     from meshproof.model.facts.gap import Gap as Gap
     from meshproof.model.plan import Plan as Plan
     from meshproof.model.subjects import ClusterRef as ClusterRef
@@ -34,7 +35,7 @@ else:
     _MODULES = {
         "requirement": "fixtures.checks",
         "gap_findings": "model.facts.findings",
-        "Gap": "model.facts.gap",
+        **dict.fromkeys(("FactFamily", "Gap"), "model.facts.gap"),
         "Plan": "model.plan",
         **dict.fromkeys(
             ("ClusterRef", "NodeRef", "ObjectRef", "PathRef", "PodRef", "RegionRef", "Subject"), "model.subjects"

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshproof import Clusters, Gap, ProbeSet, RbacRule, observer
+from meshproof import Clusters, FactFamily, Gap, ProbeSet, RbacRule, observer
 
 
 @dataclass(frozen=True)
@@ -15,7 +15,7 @@ class StorageClass:
 
 
 @dataclass(frozen=True)
-class StorageClasses:
+class StorageClasses(FactFamily):
     """The StorageClasses of all clusters."""
 
     items: tuple[StorageClass, ...]

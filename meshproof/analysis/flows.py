@@ -56,8 +56,9 @@ class FlowEvaluator:
 
     def verdicts(self, flow: DeclaredFlow) -> Iterator[FlowVerdict]:
         """Yield the flow's verdict in each of its source regions."""
+        unattempted = [gap for gap in self._flows.gaps_in("attempts") if gap.flow in ("", flow.name)]
         for region in self._plan.source_regions(flow):
-            gaps = (gap.error for gap in self._flows.gaps if gap.region == region and gap.concerns(flow.name))
+            gaps = (gap.error for gap in unattempted if gap.region == region)
             results = [FlowVerdict(flow, region, Outcome.INCONCLUSIVE, error) for error in gaps]
             connections: dict[tuple[int, int | None], set[Outcome]] = {}
             for attempt in sorted(self._flows.attempts, key=self._rtt, reverse=True):

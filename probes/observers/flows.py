@@ -367,7 +367,8 @@ class FlowProber:
         return self._endpoints[index].participant.region, self._endpoints[index].participant.node
 
     def _gap(self, flow: DeclaredFlow, region: str, error: object) -> None:
-        self._gaps.append(Gap.of(region, f"flow {flow.name}", error, (flow.name,)))
+        gap = Gap.of(region, f"flow {flow.name}", error, ("attempts",))
+        self._gaps.append(replace(gap, flow=flow.name))
 
 
 def _name(resource: KubeObject) -> str:

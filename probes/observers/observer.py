@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_type_hints
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.catalogue import CatalogueError, enum_member
-from meshproof.model.facts import Gap
+from meshproof.model.facts import FactFamily, Gap
 from meshproof.model.fleet import Capability
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
 from meshproof.probes.runtime.clusters import Clusters
@@ -93,7 +93,8 @@ def observer(
         rbac: its permissions beyond those for the probe pods, or a function that returns them for one cluster.
 
     Raises:
-        ValueError: the name is taken, a capability is unknown, or the function has no return annotation.
+        ValueError: the name is taken, a capability is unknown, the function has no return annotation, or its facts
+            have gaps but are no `FactFamily`.
     """
 
     def declare(function: ObserverT) -> ObserverT:
@@ -103,6 +104,8 @@ def observer(
             raise ValueError(f"{name} is the name of a fixture, or cannot be one")
         if (kind := get_type_hints(function).get("return")) is None:
             raise ValueError(f"{function.__name__} needs a return annotation: the type of its facts")
+        if "gaps" in getattr(kind, "__dataclass_fields__", ()) and not issubclass(kind, FactFamily):
+            raise ValueError(f"{kind.__name__} has gaps, so it must derive from meshproof.FactFamily")
         try:
             capabilities = frozenset(enum_member(Capability, each) for each in needs)
         except CatalogueError as error:

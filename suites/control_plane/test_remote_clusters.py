@@ -39,7 +39,7 @@ def test_all_clusters_are_connected(plan: Plan, federation: Federation) -> Verdi
     """Verify that all connections from every cluster to every remote datastore are up (MESH-CP-002)."""
     links = grouped(((link.region, link.remote), link) for link in federation.remotes)
     reported = {link.region for link in federation.remotes}
-    incomplete = {gap.region for gap in federation.gaps if gap.concerns("remotes")}
+    incomplete = {gap.region for gap in federation.gaps_in("remotes")}
     observed = reported | (_observed_regions(federation) - incomplete)
     configured = {(setting.region, setting.remote) for setting in federation.settings}
     violations: list[Finding] = []
@@ -84,7 +84,7 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
     for setting in federation.settings:
         settings[setting.region][setting.remote] = setting
     observed = _observed_regions(federation) | set(settings)
-    unread = {gap.region for gap in federation.gaps if "settings" in gap.parts}
+    unread = {gap.region for gap in federation.gaps_naming("settings")}
     violations: list[Finding] = []
     gaps = gap_findings(federation.gaps, "settings")
     examined = 0
@@ -197,7 +197,7 @@ def _observed_regions(federation: Federation) -> set[str]:
     """
     reported = {item.region for family in (federation.remotes, federation.settings) for item in family}
     reported |= {region for region, _ in reporting_nodes(federation.nodes)}
-    incomplete = {gap.region for gap in federation.gaps if gap.concerns("remotes", "settings", "nodes")}
+    incomplete = {gap.region for gap in federation.gaps_in("remotes", "settings", "nodes")}
     read = {content.region for content in federation.contents} - incomplete
     return reported | read
 

@@ -226,7 +226,7 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
         for (region, reconciler), zones in zones_at_risk.items()
     ]
     served = {server.region for server in dns.servers}
-    unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
+    unobserved = {gap.region for gap in dns.gaps_in("servers")}
     violations += [
         Finding(ClusterRef(region.name), "pods behind the DNS Service", "no DNS pods")
         for region in plan.regions
@@ -345,7 +345,7 @@ def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
                 "a single node failure stops resolution of the zone",
             )
         )
-    unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
+    unobserved = {gap.region for gap in dns.gaps_in("servers")}
     for region in plan.regions:
         hosts = {server.node for server in dns.servers if server.region == region.name and server.ready}
         if len(hosts) < MIN_DNS_NODES and region.name not in unobserved:
@@ -416,7 +416,7 @@ def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
     """Return the gaps in the configurations and in the given parts of the facts."""
     known = {config.region for config in dns.configurations}
     gaps = gap_findings(dns.gaps, "configurations", *parts)
-    reported = {gap.region for gap in dns.gaps if gap.concerns("configurations", *parts)}
+    reported = {gap.region for gap in dns.gaps_in("configurations", *parts)}
     return gaps + [
         Finding(ClusterRef(region.name), "its DNS configuration to be observed", "nothing was observed")
         for region in plan.regions
@@ -495,7 +495,7 @@ def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsFrontend]:
 
 def _may_be_load_balancer(dns: Dns, region: str, address: IPv4Address) -> bool:
     """Return whether the address may belong to a load balancer of the region whose hostname did not resolve."""
-    return any(gap.region == region and "frontends" in gap.parts for gap in dns.gaps) and not any(
+    return any(gap.region == region for gap in dns.gaps_naming("frontends")) and not any(
         frontend.address == address for frontend in dns.frontends
     )
 

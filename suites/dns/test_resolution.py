@@ -184,7 +184,7 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
                 Finding(subject, f"{member.address}, although the pod is not Ready", describe_dns_response(response))
             )
     missing = {region.name for region in plan.regions} - {each.region for each in services}
-    unobserved = {gap.region for gap in dns.gaps if gap.concerns("services")}
+    unobserved = {gap.region for gap in dns.gaps_in("services")}
     violations += [
         Finding(ClusterRef(region), f"a headless Service {service}", f"Service {service} not found")
         for region in sorted(missing - unobserved)
@@ -376,7 +376,7 @@ def test_dns_is_not_exposed_to_internet(dns: Dns, underlay: Underlay) -> Verdict
 def _listing_gaps(dns: Dns) -> list[Finding]:
     """Return gaps for clusters whose pods and Services, and hence the expected records, are unknown."""
     observed = {each.region for each in dns.configurations}
-    return gap_findings((gap for gap in dns.gaps if gap.region not in observed), "services")
+    return gap_findings(gap for gap in dns.gaps_in("services") if gap.region not in observed)
 
 
 def _pod_fqdn(plan: Plan, member: DatabasePodDns) -> str:
@@ -421,7 +421,7 @@ def _missing_queries(
     protocol: ProbeProtocol = ProbeProtocol.UDP,
 ) -> list[Finding]:
     """Return a gap for each region pair (or region, unless `remote`) that has neither a query nor a recorded gap."""
-    reported = {gap.region for gap in dns.gaps if gap.concerns("responses")}
+    reported = {gap.region for gap in dns.gaps_in("responses")}
     pairs = {(response.source.region, response.region) for response in _local_responses(dns, purpose, protocol)}
     expected: list[tuple[str, str]]
     if remote:

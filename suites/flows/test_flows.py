@@ -27,7 +27,7 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
     verdicts = [verdict for flow in declared for verdict in evaluator.verdicts(flow)]
 
     def finding(each: FlowVerdict) -> Finding:
-        gaps = (gap for gap in flows.gaps if gap.region == each.region and gap.concerns(each.flow.name, "trials"))
+        gaps = (gap for gap in flows.gaps if gap.region == each.region and gap.flow in ("", each.flow.name))
         reason = next((gap.reason for gap in gaps if each.outcome is Outcome.INCONCLUSIVE), None)
         return Finding(f"{each.flow.name} from " + RegionRef(each.region), state, each.observed, reason=reason)
 

@@ -38,7 +38,7 @@ OFFICIAL_IMAGE = "cockroachdb/cockroach"
 @requirement("DB-FORM-004")
 def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
     """Verify that every region has the planned number of Ready pods, which pass their health checks."""
-    unobserved = {gap.region for gap in workloads.gaps if gap.concerns("stateful_sets", "pods")}
+    unobserved = {gap.region for gap in workloads.gaps_in("stateful_sets", "pods")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
     healthy: dict[tuple[str, str], bool] = {}
     for response in database.health:
@@ -210,7 +210,7 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
     """Verify that a PodDisruptionBudget limits evictions to one database pod per region."""
     pods = grouped((pod.region, pod) for pod in workloads.pods)
     gaps = gap_findings(workloads.gaps, "budgets", "pods")
-    unobserved = {gap.region for gap in workloads.gaps if gap.concerns("budgets", "pods")}
+    unobserved = {gap.region for gap in workloads.gaps_in("budgets", "pods")}
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:

@@ -53,7 +53,7 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
     """Verify that each region's database labels are selected for ingress and egress (NET-POL-014)."""
     snapshot = snapshot_of(policies, plan)
     gaps = gap_findings(policies.gaps, "objects", "namespaces")
-    unread = {gap.region for gap in policies.gaps if gap.concerns("objects", "namespaces")}
+    unread = {gap.region for gap in policies.gaps_in("objects", "namespaces")}
     violations: list[Finding] = []
     for region in plan.regions:
         if region.name in unread:
@@ -216,7 +216,7 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
     """Verify that federation, network sets or identities cover all remote database pods (NET-POL-016)."""
     remotes = grouped(((view.region, view.remote), view) for view in policies.remotes)
     gaps = gap_findings(policies.gaps, "remotes", "endpoints")
-    unread = {gap.region for gap in policies.gaps if gap.concerns("remotes", "endpoints")}
+    unread = {gap.region for gap in policies.gaps_in("remotes", "endpoints")}
     violations: list[Finding] = []
     examined = 0
     for local, remote in plan.ordered_pairs():

@@ -173,7 +173,7 @@ def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow
 
 
 def _sctp_warnings(enforcement: Enforcement) -> Iterator[str]:
-    if regions := [gap.region for gap in enforcement.gaps if gap.parts == ("sctp",)]:
+    if regions := [gap.region for gap in enforcement.gaps_naming("sctp")]:
         yield f"SCTP to pods of {format_list(regions)} was not probed: no SCTP socket could be opened on their nodes"
 
 
@@ -184,7 +184,7 @@ def _ipv6_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
 
 
 def _spoofing_warnings(enforcement: Enforcement) -> Iterator[str]:
-    if skipped := [gap for gap in enforcement.gaps if gap.parts == ("spoofing-disabled",)]:
+    if skipped := enforcement.gaps_naming("spoofing-disabled"):
         detail = format_list((f"{gap.subject}: {gap.error}" for gap in skipped), limit=_MAX_LISTED_GAPS)
         yield f"source address spoofing was not tested: {detail}"
 
@@ -193,15 +193,15 @@ def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
     if unused := unused_test_pods(enforcement):
         regions = format_list(gap.region for gap in unused)
         yield f"NodePorts and spoofing need database test pods, and were not tested in {regions}: {unused[0].error}"
-    if closed := [gap for gap in enforcement.gaps if gap.parts == ("closed-node-ports",)]:
+    if closed := enforcement.gaps_naming("closed-node-ports"):
         detail = format_list((f"{gap.region}: {gap.subject}: {gap.error}" for gap in closed), limit=_MAX_LISTED_GAPS)
         yield f"unreachable NodePorts cannot bypass policy and were not tested: {detail}"
 
 
 def _bypass_gaps(enforcement: Enforcement) -> Iterator[Finding]:
-    failed = [gap for gap in enforcement.gaps if gap.parts in (("node-ports",), ("spoofing",))]
+    failed = enforcement.gaps_naming("node-ports", "spoofing")
     yield from gap_findings(failed)
-    reported = any({"node-ports", "closed-node-ports", TEST_PODS_UNUSED} & {*gap.parts} for gap in enforcement.gaps)
+    reported = enforcement.gaps_naming("node-ports", "closed-node-ports", TEST_PODS_UNUSED)
     if not reported and not any(trial.mode is ProbeMode.NODE_PORT for trial in enforcement.trials):
         yield Finding("NodePorts", "a test for policy bypass", "not probed: this needs hostNetwork probe pods")
 
@@ -247,7 +247,7 @@ def _sweep_findings(
 
 
 def _sweep_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
-    yield from gap_findings((gap for gap in enforcement.gaps if gap.parts == ("sweeps",)), "sweeps")
+    yield from gap_findings(enforcement.gaps_naming("sweeps"))
     for sweep, source, target, allowed in _sweeps(plan, enforcement):
         subject = PathRef(describe_participant(source), describe_participant(target) + f", {_describe_sweep(sweep)}")
         if sweep.undecided:

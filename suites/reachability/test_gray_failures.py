@@ -119,7 +119,7 @@ def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections)
             explained.update(map(_ends, place.pairs))
     segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
     delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
-    gaps = gap_findings([*loss.gaps, *(gap for gap in idle.gaps if "heartbeat" in gap.parts)])
+    gaps = gap_findings([*loss.gaps, *idle.gaps_naming("heartbeat")])
     gaps += unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")
     # A flow that the kernel moves to another path is only delayed by a dead one.
     moved = {each.pair: (not each.held and each.delayed > 0, 1) for each in samples}

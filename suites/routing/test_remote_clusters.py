@@ -209,8 +209,8 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
             *gap_findings(inventory.gaps),
             *(node_gap(node, "the agent's remote cluster connections", federation.gaps) for node in unobserved),
             # Every KVStoreMesh replica and every new connection must have been observed.
-            *gap_findings((gap for gap in federation.gaps if gap.region in with_kvstoremesh), "remotes"),
-            *gap_findings(gap for gap in federation.gaps if "reconnects" in gap.parts),
+            *gap_findings(gap for gap in federation.gaps_in("remotes") if gap.region in with_kvstoremesh),
+            *gap_findings(federation.gaps_naming("reconnects")),
             *(
                 Finding(
                     PathRef("KVStoreMesh of " + RegionRef(region), remote_ref(plan, remote)),
@@ -308,7 +308,7 @@ class _AgentConnections:
         links = sorted(federation.remotes, key=lambda link: _problem(link) is not None)
         self._links = {(link.region, link.node, link.remote): link for link in links}
         self._reported = {(link.region, link.node) for link in federation.remotes}
-        unreported = [gap for gap in federation.gaps if "remotes" in gap.parts]
+        unreported = federation.gaps_naming("remotes")
         others = reporting_nodes(federation.nodes)
         self._reported |= {key for key in others if not any((gap.region, gap.node) == key for gap in unreported)}
 

@@ -229,7 +229,7 @@ def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
     """Return the database principals by certificate principal; None if the start commands are unread or compute it."""
     starts = (try_parse_start(pod.command) for pod in workloads.pods if pod.region == region)
     pairs = ",".join(value for start in starts if start for value in start.values(PRINCIPAL_MAP))
-    if "$" in pairs or any(gap.region == region and gap.concerns("pods") for gap in workloads.gaps):
+    if "$" in pairs or any(gap.region == region for gap in workloads.gaps_in("pods")):
         return None
     return dict(pair.rpartition(":")[::2] for pair in pairs.split(",") if pair)
 
@@ -281,13 +281,13 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
     """Verify that every region has complete node and root client Secrets."""
     database = database_of(plan)
     expected = [(CA_ENTRY, f"{stem}.crt", f"{stem}.key") for stem in (NODE, f"client.{ROOT}")]
-    unobserved = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
+    unobserved = {gap.region for gap in tls.gaps_in("secrets")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
     violations, gaps = [], gap_findings(tls.gaps, "secrets")
     for region in regions:
         # The operator takes the CA from a ConfigMap.
         mounts_ca = any(file.ca_bundle for file in tls.files if file.region == region)
-        unread = gap_findings((gap for gap in tls.gaps if gap.region == region), "files")
+        unread = gap_findings(gap for gap in tls.gaps_in("files") if gap.region == region)
         for secret, default_names in zip(secret_names(database, tls.secrets, region), expected, strict=True):
             entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
             location = f"Secret {database.namespace(region)}/{secret} of " + RegionRef(region)

@@ -385,7 +385,9 @@ def test_internal_ports_are_closed_to_internet(underlay: Underlay, networks: Clo
                 for address, probe in unconfirmed.items()
             ),
             *(() if probes else [Finding("the internet", "port probes", _unprobed_reason(underlay))]),
-            *gap_findings(gap for gap in underlay.gaps if gap.concerns("outside") or gap.region not in {"", *probed}),
+            *gap_findings(
+                gap for gap in underlay.gaps if gap in underlay.gaps_in("outside") or gap.region not in {"", *probed}
+            ),
         ],
     )
 

@@ -1,7 +1,7 @@
 """Compare two runs. A fact that was not observed is never reported as removed."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Set
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -143,7 +143,7 @@ def _differences(
             new_values = _by_key(read(later, contexts[1]))
             for key in old_values | new_values:
                 old, new = old_values[key], new_values[key]
-                unknown = (old < new and _in_gap(key, earlier.gaps)) or (new < old and _in_gap(key, later.gaps))
+                unknown = (old < new and _in_gap(key, earlier)) or (new < old and _in_gap(key, later))
                 if old != new and not unknown and (not key.optional or (old and new)):
                     yield key, old, new
 
@@ -163,10 +163,10 @@ def _blocks(run: Snapshot) -> set[facts.IpamBlock]:
     return {replace(block, addresses=()) for block in run.facts.get("addressing", facts.Addressing((), ())).blocks}
 
 
-def _in_gap(key: Key, gaps: Sequence[facts.Gap]) -> bool:
+def _in_gap(key: Key, family: facts.FactFamily) -> bool:
     return any(
-        gap.region in ("", key.region) and gap.concerns(key.part) and (not gap.node or key.node in ("", gap.node))
-        for gap in gaps
+        gap.region in ("", key.region) and (not gap.node or key.node in ("", gap.node))
+        for gap in family.gaps_in(key.part)
     )
 
 

@@ -7,7 +7,7 @@ from enum import Enum
 from ipaddress import IPv4Network
 from typing import Annotated, Any
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.section import InvalidValueError, Notation, Section, setting
 from meshproof.model.values import Address, Cidr, Flag, parse_port_range
 
@@ -157,7 +157,7 @@ class Instance(Section):
     groups: tuple[str, ...] = setting("names of its security groups", default=(), example=["sg-0a1b2c3d"])
 
 
-class CloudNetworks(Section):
+class CloudNetworks(Section, FactFamily):
     """The VPCs of all regions and the cloud resources that route or filter their traffic."""
 
     networks: tuple[CloudVpc, ...] = setting("VPCs or VNets")

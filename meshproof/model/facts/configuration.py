@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 
 
 @dataclass(frozen=True)
@@ -57,7 +57,7 @@ class BgpPeering:
 
 
 @dataclass(frozen=True)
-class MeshConfiguration:
+class MeshConfiguration(FactFamily):
     """The cross-cluster configuration of all clusters."""
 
     identities: tuple[MeshIdentity, ...]
@@ -115,7 +115,7 @@ class Datapath:
 
 
 @dataclass(frozen=True)
-class Components:
+class Components(FactFamily):
     """The health, versions and datapath settings of the CNI in all clusters."""
 
     components: tuple[Component, ...]

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 from enum import Enum
 
-from meshproof.model.facts.gap import Gap, Repetition
+from meshproof.model.facts.gap import FactFamily, Gap, Repetition
 
 COCKROACHDB, POSTGRESQL = "cockroachdb", "postgresql"
 """Engine names. PostgreSQL with Patroni and etcd is the lab's stand-in for CockroachDB."""
@@ -223,7 +223,7 @@ class ZoneConfiguration:
 
 
 @dataclass(frozen=True)
-class Database:
+class Database(FactFamily):
     """The fact family "database".
 
     Attributes:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.facts.gap import Gap, Repetition
+from meshproof.model.facts.gap import FactFamily, Gap, Repetition
 from meshproof.model.facts.quality import ServiceSample
 from meshproof.model.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
 
@@ -178,7 +178,7 @@ class DatabasePodDns:
 
 
 @dataclass(frozen=True)
-class Dns:
+class Dns(FactFamily):
     """The DNS facts of all regions."""
 
     configurations: tuple[DnsConfiguration, ...] = ()

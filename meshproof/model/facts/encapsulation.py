@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.reachability import ProbeEndpoint
 from meshproof.model.sampling import (
     NodeSample,
@@ -140,7 +140,7 @@ class EncryptionCapture:
 
 
 @dataclass(frozen=True)
-class EncapsulationFacts:
+class EncapsulationFacts(FactFamily):
     """Tunnel devices, captures and crafted packets of all nodes.
 
     Attributes:

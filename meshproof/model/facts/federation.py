@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.reachability import ProbeOutcome
 from meshproof.model.facts.shared_rows import (
     Rows,
@@ -246,12 +246,14 @@ class LoadBalancingTrial:
 
 
 @dataclass(frozen=True)
-class Federation:
+class Federation(FactFamily):
     """The state of Cluster Mesh or Calico federation in all clusters.
 
     Attributes:
         health_age: the age in seconds of the oldest successful probe in `health`; None if unknown.
     """
+
+    EXTRA_PARTS = ("reconnects",)
 
     remotes: tuple[RemoteCluster, ...] = ()
     settings: tuple[RemoteClusterConfig, ...] = ()

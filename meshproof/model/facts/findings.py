@@ -3,6 +3,7 @@
 from collections.abc import Collection, Container, Iterable
 
 from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome, RemoteClusterConfig
+from meshproof.model.facts.gap import select_gaps
 from meshproof.model.formatting import NodeKey, describe_members
 from meshproof.model.plan import Plan, mesh_name
 from meshproof.model.subjects import NodeRef, ObjectRef, PathRef, RegionRef, Subject
@@ -31,12 +32,14 @@ def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
 
     Args:
         gaps: the gaps of a fact family.
-        parts: the fields of the family that the verdict depends on; none means all.
+        parts: the parts of the family that the verdict depends on; none means all.
+
+    Raises:
+        ValueError: the family has no such part.
+        TypeError: parts are named, but `gaps` is not the field of a `FactFamily`.
     """
     return [
-        Finding(_gap_subject(gap), "to be observed", gap.error, reason=gap.reason)
-        for gap in gaps
-        if gap.concerns(*parts)
+        Finding(_gap_subject(gap), "to be observed", gap.error, reason=gap.reason) for gap in select_gaps(gaps, *parts)
     ]
 
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.policy import FlowTrial, Participant
 
 
@@ -45,14 +45,14 @@ class FlowAttempt:
 
 
 @dataclass(frozen=True)
-class Flows:
+class Flows(FactFamily):
     """The probes of the declared flows.
 
     Attributes:
         trials: those of the attempts, and their positive controls.
         routes: in both directions, for the trials that had to pass and did not.
         unprobed: what the attempts leave out, as (flow, source region, description).
-        gaps: each has the source's region, and as its part the flow's name or "trials".
+        gaps: each has the source's region, and concerns the `trials`, or the `attempts` of one flow.
     """
 
     participants: tuple[Participant, ...] = ()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, fields
+from typing import Any, ClassVar, cast
 
 from meshproof.model.errors import ObservationError, gap_reason
 from meshproof.model.verdict import GapReason
@@ -15,9 +17,10 @@ class Gap:
     Attributes:
         subject: the missing fact ("node us-east-1-node-2: BGP sessions").
         error: the probe or API error.
-        parts: the fields of the fact family that are incomplete; empty means all.
+        parts: the parts of the `FactFamily` that are incomplete; empty means all.
         reason: set by `of` from the type of the error.
         node: the only node that it concerns, if any.
+        flow: the only declared flow that it concerns, if any.
     """
 
     region: str
@@ -26,6 +29,7 @@ class Gap:
     parts: tuple[str, ...] = ()
     reason: GapReason | None = None
     node: str = ""
+    flow: str = ""
 
     @classmethod
     def of(cls, region: str, subject: str, error: object, parts: tuple[str, ...] = (), node: str = "") -> Gap:
@@ -41,9 +45,66 @@ class Gap:
         """Return an error with the same reason, for what depends on the missing fact. `context` precedes the text."""
         return ObservationError(context + self.error, self.reason)
 
-    def concerns(self, *parts: str) -> bool:
-        """Return whether the gap affects one of these fields, or any field if none is given."""
-        return not (parts and self.parts) or not set(parts).isdisjoint(self.parts)
+
+class FactFamily:
+    """The base of a frozen dataclass of facts, whose field `gaps` lists what could not be observed.
+
+    A gap can be limited to *parts* of the family: its other fields, and the names in `EXTRA_PARTS`. Any other name
+    raises ValueError, in a gap and in a query. A check would otherwise overlook the gap, and be met.
+    """
+
+    EXTRA_PARTS: ClassVar[tuple[str, ...]] = ()
+    """Observations that can fail separately, but have no field of their own."""
+
+    gaps: tuple[Gap, ...]
+
+    def __post_init__(self) -> None:
+        gaps = FamilyGaps(self.gaps)
+        gaps.family = type(self)
+        self.require_parts(part for gap in gaps for part in gap.parts)
+        object.__setattr__(self, "gaps", gaps)
+
+    @classmethod
+    def parts(cls) -> frozenset[str]:
+        """Return the names that a gap or a query can use."""
+        names = (each.name for each in fields(cast(Any, cls)) if each.name != "gaps")
+        return frozenset((*names, *cls.EXTRA_PARTS))
+
+    @classmethod
+    def require_parts(cls, names: Iterable[str]) -> None:
+        """Raise ValueError unless each name is a part."""
+        if unknown := set(names) - cls.parts():
+            expected = ", ".join(sorted(cls.parts()))
+            raise ValueError(f"{cls.__name__} has no part {min(unknown)!r}: expected one of {expected}")
+
+    def gaps_in(self, *parts: str) -> list[Gap]:
+        """Return the gaps in one of these parts, and those of the whole family. Raises ValueError."""
+        return select_gaps(self.gaps, *parts)
+
+    def gaps_naming(self, *parts: str) -> list[Gap]:
+        """Like `gaps_in`, without the gaps of the whole family."""
+        return [gap for gap in self.gaps_in(*parts) if gap.parts]
+
+
+class FamilyGaps(tuple[Gap, ...]):
+    """The value of `FactFamily.gaps`. It knows its family, so that names are verified even if there is no gap."""
+
+    family: type[FactFamily]
+
+
+def select_gaps(gaps: Iterable[Gap], *parts: str) -> list[Gap]:
+    """Return the gaps that affect one of the parts, or all gaps if none is named.
+
+    Raises:
+        ValueError: the family has no such part.
+        TypeError: parts are named, but `gaps` is not the field of a `FactFamily`.
+    """
+    if not parts:
+        return list(gaps)
+    if not isinstance(gaps, FamilyGaps):
+        raise TypeError(f"to select the part {parts[0]!r}, pass the `gaps` of a FactFamily, without copying them")
+    gaps.family.require_parts(parts)
+    return [gap for gap in gaps if not gap.parts or not set(parts).isdisjoint(gap.parts)]
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 
 
 @dataclass(frozen=True)
@@ -78,7 +78,7 @@ class Service:
 
 
 @dataclass(frozen=True)
-class Inventory:
+class Inventory(FactFamily):
     """The objects of all clusters. `pods` excludes terminated pods."""
 
     nodes: tuple[Node, ...]
@@ -138,7 +138,7 @@ class IpamBlock:
 
 
 @dataclass(frozen=True)
-class Addressing:
+class Addressing(FactFamily):
     """The IP pools and IPAM blocks of all clusters."""
 
     pools: tuple[AddressPool, ...]

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.quality import PayloadExchange
 from meshproof.model.facts.reachability import ProbeEndpoint
 
@@ -98,7 +98,7 @@ class DatabasePodMtu:
 
 
 @dataclass(frozen=True)
-class Mtu:
+class Mtu(FactFamily):
     """Cross-region PMTUs and bulk transfers. `Endpoint.on_host` distinguishes node paths from pod paths."""
 
     paths: tuple[PathMtu, ...] = ()

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from enum import Enum
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.operation import Operation
 from meshproof.model.facts.workloads import DatabasePod
 from meshproof.model.fleet import OutageMode
@@ -153,7 +153,7 @@ class PodTermination:
 
 
 @dataclass(frozen=True)
-class Outage:
+class Outage(FactFamily):
     """The record of one outage.
 
     Timestamps are seconds on the runner's monotonic clock; `wall` is the Unix time at monotonic `origin`.

@@ -5,7 +5,7 @@ from enum import Enum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from meshproof.model.cidr import IpAddress
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.reachability import ProbeOutcome
 from meshproof.model.plan import PolicyRole
 
@@ -143,7 +143,7 @@ class RemoteEndpoints:
 
 
 @dataclass(frozen=True)
-class Policies:
+class Policies(FactFamily):
     """The policy objects of all clusters and the objects that they select.
 
     Attributes:
@@ -320,12 +320,22 @@ class WitnessProbe:
 
 
 @dataclass(frozen=True)
-class Enforcement:
+class Enforcement(FactFamily):
     """The results of probing policy enforcement.
 
     Attributes:
         ipv6: regions whose pods have IPv6 addresses; None if unknown. They are probed only if the plan is dual-stack.
     """
+
+    EXTRA_PARTS = (
+        "changes",
+        "sctp",
+        "node-ports",
+        "closed-node-ports",
+        "spoofing",
+        "spoofing-disabled",
+        TEST_PODS_UNUSED,
+    )
 
     participants: tuple[Participant, ...]
     trials: tuple[FlowTrial, ...]
@@ -336,7 +346,7 @@ class Enforcement:
 
 
 @dataclass(frozen=True)
-class PolicyRemoval:
+class PolicyRemoval(FactFamily):
     """The same flows of test pods, in the same order, at three stages of a temporary NetworkPolicy that denies them.
 
     Attributes:
@@ -344,6 +354,8 @@ class PolicyRemoval:
         during: it exists.
         after: it has been deleted.
     """
+
+    EXTRA_PARTS = ("trials", "node-ports")
 
     participants: tuple[Participant, ...]
     before: tuple[FlowTrial, ...]

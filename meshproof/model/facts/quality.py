@@ -5,7 +5,7 @@ from enum import Enum
 from ipaddress import IPv4Address
 from math import ceil
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 
 HEARTBEAT_INTERVAL_S = 0.1
 
@@ -50,8 +50,10 @@ class LossSample:
 
 
 @dataclass(frozen=True)
-class PacketLoss:
+class PacketLoss(FactFamily):
     """The loss samples. A pair that lost anything has a second, larger sample, and one between its nodes."""
+
+    EXTRA_PARTS = ("loss",)
 
     samples: tuple[LossSample, ...] = ()
     sent_bytes: int = 0
@@ -132,8 +134,10 @@ class HeartbeatSample:
 
 
 @dataclass(frozen=True)
-class IdleConnections:
+class IdleConnections(FactFamily):
     """Connections that were opened at the start of the run and first used at its end, and the heartbeat meanwhile."""
+
+    EXTRA_PARTS = ("idle connections", "heartbeat")
 
     samples: tuple[IdleSample, ...] = ()
     gaps: tuple[Gap, ...] = ()
@@ -154,7 +158,7 @@ class ConntrackTable:
 
 
 @dataclass(frozen=True)
-class Conntrack:
+class Conntrack(FactFamily):
     """The nodes' connection tracking. `untracked` counts the nodes without the kernel module."""
 
     tables: tuple[ConntrackTable, ...] = ()
@@ -230,8 +234,10 @@ class ServiceSample:
 
 
 @dataclass(frozen=True)
-class DatabasePorts:
+class DatabasePorts(FactFamily):
     """Full-size exchanges with the database's own pods, and connections to its Service."""
+
+    EXTRA_PARTS = ("database ports",)
 
     exchanges: tuple[PayloadExchange, ...] = ()
     sent_bytes: int = 0
@@ -266,8 +272,10 @@ class RouteLookup:
 
 
 @dataclass(frozen=True)
-class DatabaseRoutes:
+class DatabaseRoutes(FactFamily):
     """The routing decisions of every node for the database pods."""
+
+    EXTRA_PARTS = ("routes to the database",)
 
     lookups: tuple[RouteLookup, ...] = ()
     gaps: tuple[Gap, ...] = ()

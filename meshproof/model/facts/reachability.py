@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import TypeVar
 
 from meshproof.model.cidr import IpAddress
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.quality import RttSample, ThroughputSample
 from meshproof.model.sampling import (
     NodeSample,
@@ -224,7 +224,7 @@ class Sampling:
 
 
 @dataclass(frozen=True)
-class ReachabilityMatrix:
+class ReachabilityMatrix(FactFamily):
     """Probe results for every ordered pair of endpoints and every protocol.
 
     Probes run from pod to pod and, if node probes are enabled, from node to node. With `sampling`, only some pod pairs
@@ -311,7 +311,7 @@ class EgressProbe:
 
 
 @dataclass(frozen=True)
-class Paths:
+class Paths(FactFamily):
     """The results of Service and egress probes."""
 
     services: tuple[ServiceProbe, ...]
@@ -349,8 +349,10 @@ class RegionPairPerformance:
 
 
 @dataclass(frozen=True)
-class PathPerformance:
+class PathPerformance(FactFamily):
     """Latency and throughput for every ordered pair of regions, and for node pairs that cover every node."""
+
+    EXTRA_PARTS = ("latency", "throughput")
 
     pairs: tuple[RegionPairPerformance, ...]
     gaps: tuple[Gap, ...] = ()

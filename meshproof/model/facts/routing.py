@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.shared_rows import Rows
 
 FROM_CILIUM_MAPS = "cilium"
@@ -73,7 +73,7 @@ class RibRoute:
 
 
 @dataclass(frozen=True)
-class Routing:
+class Routing(FactFamily):
     """The BGP sessions and RIBs of all nodes."""
 
     sessions: tuple[BgpSession, ...]
@@ -130,7 +130,7 @@ class FilterSet:
 
 
 @dataclass(frozen=True)
-class Forwarding:
+class Forwarding(FactFamily):
     """The FIBs, network devices and IP sets of all nodes."""
 
     routes: Rows[FibRoute]

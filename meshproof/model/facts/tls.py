@@ -8,7 +8,7 @@ from datetime import datetime
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 
 
 @dataclass(frozen=True)
@@ -164,13 +164,15 @@ class Login:
 
 
 @dataclass(frozen=True)
-class Tls:
+class Tls(FactFamily):
     """The fact family "tls".
 
     Attributes:
         at: the time of observation. Validity is evaluated against it, so that a replay gives the same verdict.
         trusted_cas: the planned CA certificates.
     """
+
+    EXTRA_PARTS = ("other_secrets",)
 
     at: datetime
     trusted_cas: tuple[Certificate, ...] = ()

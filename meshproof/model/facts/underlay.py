@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
 from meshproof.model.fleet import VantageKind
 from meshproof.model.sampling import (
@@ -108,7 +108,7 @@ class ClockOffset:
 
 
 @dataclass(frozen=True)
-class Underlay:
+class Underlay(FactFamily):
     """Underlay observations of all nodes. `vantages` lists the external vantage points whose probes ran."""
 
     traces: tuple[Traceroute, ...] = ()

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshproof.model.facts.gap import Gap
+from meshproof.model.facts.gap import FactFamily, Gap
 
 
 @dataclass(frozen=True)
@@ -93,7 +93,7 @@ class NodeCapacity:
 
 
 @dataclass(frozen=True)
-class Workloads:
+class Workloads(FactFamily):
     """The fact family "workloads".
 
     Attributes:

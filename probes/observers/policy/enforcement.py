@@ -119,7 +119,7 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
 def _policies(clusters: Clusters) -> Policies:
     """Return the run's snapshot of the policies if only its dry runs are incomplete, and otherwise read them."""
     snapshot = clusters.policies()
-    if snapshot and all(gap.parts == ("admissions",) for gap in snapshot.gaps):
+    if snapshot and list(snapshot.gaps) == snapshot.gaps_naming("admissions"):
         return replace(snapshot, gaps=())
     return read_policies(clusters)
 

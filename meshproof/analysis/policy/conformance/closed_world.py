@@ -36,7 +36,7 @@ def remainder_findings(
     """
     snapshot, result = evaluate_remainder(policies, plan, probe_addresses(enforcement.participants))
     may_federate = snapshot.engine is Engine.CALICO and not snapshot.options.federation
-    unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("remotes"))]
+    unread = policies.gaps_in(*_INPUTS, "remotes") if may_federate else policies.gaps_in(*_INPUTS)
     unknown = [each for each in result.unknown if direction in (None, each.direction)]
     gaps = [
         *gap_findings(unread),
@@ -54,7 +54,7 @@ def remainder_findings(
         )
         if certain or (probe and probe.arrived):
             violations.append(_finding(snapshot, excess, probe))
-        elif not any(gap.region == excess.pod.cluster and gap.concerns("objects") for gap in unread):
+        elif not any(gap.region == excess.pod.cluster for gap in policies.gaps_in("objects")):
             gaps.append(_finding(snapshot, excess, probe))
     if snapshot.engine is Engine.KUBERNETES and not violations:
         gaps += _unconfirmed_tiers(plan, policies, enforcement, direction)

@@ -230,7 +230,7 @@ def _coverage_gaps(
 
 def unused_test_pods(enforcement: Enforcement) -> list[Gap]:
     """Return a gap for each region whose database test pods were not used, because policy treats them differently."""
-    return [gap for gap in enforcement.gaps if gap.parts == (TEST_PODS_UNUSED,)]
+    return enforcement.gaps_naming(TEST_PODS_UNUSED)
 
 
 def _with_pods_used(measured: str, flows: Sequence[ObservedFlow]) -> str:

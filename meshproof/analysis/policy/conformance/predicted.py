@@ -137,9 +137,7 @@ class PolicyPredictor:
     @cached_property
     def _unread(self) -> frozenset[str]:
         """The regions whose objects, pods or namespaces were not read."""
-        return frozenset(
-            gap.region for gap in self._policies.gaps if gap.concerns("objects", "endpoints", "namespaces")
-        )
+        return frozenset(gap.region for gap in self._policies.gaps_in("objects", "endpoints", "namespaces"))
 
     def _endpoint(self, participant: Participant) -> Endpoint:
         """Return the endpoint. The DNS cluster IP, which clusters may share, resolves to a backend pod."""
