@@ -6,7 +6,7 @@ from enum import Enum
 
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
-from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome
+from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome, forwards
 from meshproof.model.facts.flows import FlowAttempt, Flows
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.formatting import qualify_name
@@ -141,7 +141,7 @@ class FlowEvaluator:
         ]
         for each in routes:
             node, address = self._flows.participants[each.source].node, self._flows.participants[each.target].address
-            if "dev " not in each.route:
+            if not forwards(each.route):
                 return FlowLayer.ROUTE, f"the route of {node} to {address} is {each.route}"
             if tunnelled and each.route == each.underlay:
                 return FlowLayer.ROUTE, f"{node} has no route to {address} but the underlay's, {each.route}"
@@ -156,9 +156,9 @@ class FlowEvaluator:
         if witnesses := self._witnesses(probe):
             answered = f"but the target answers {_describe(witnesses[0].source)}"
             return filtered, f"{detail}, {answered}{prediction}"
-        if probe.trial.outcome is ProbeOutcome.PROHIBITED and "prohibited" in detail:
+        if probe.trial.icmp and probe.trial.icmp.filtered:
             return filtered, detail + prediction
-        if "network unreachable" in detail or "time to live" in detail:
+        if probe.trial.icmp and probe.trial.icmp.unroutable:
             return FlowLayer.ROUTE, detail
         return FlowLayer.LISTENER, f"{detail}, nor to other probes: the target is down or behind a firewall"
 

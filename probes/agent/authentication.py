@@ -88,7 +88,7 @@ def attempt_login(target: dict[str, Any], timeout: float, deadline: float) -> di
         result["closed"], result["detail"] = True, "connection closed without a TLS alert"
     except ssl.SSLError as error:
         message = "%s: %s" % (error.reason, error) if error.reason else str(error)
-        result["alert" if "ALERT" in message else "detail"] = message
+        result["alert" if "ALERT" in (error.reason or str(error)) else "detail"] = message
     except EOFError:
         result["closed"] = True
     except socket.timeout:

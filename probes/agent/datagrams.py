@@ -156,7 +156,14 @@ class DatagramBatch(Batch):
             if index is not None:
                 outcome, detail = classify_icmp_error(icmp_error, self.targets[index][0])
                 sends = max(1, len(self.sent.get(index, ())))
-                self.finish(index, outcome, sends=sends, offender=icmp_error.offender, detail=detail)
+                self.finish(
+                    index,
+                    outcome,
+                    sends=sends,
+                    offender=icmp_error.offender,
+                    icmp=icmp_error.type_and_code,
+                    detail=detail,
+                )
 
     def on_too_large(self, quoted: bytes, address: Any, icmp_error: IcmpError) -> None:
         """Handle "fragmentation needed", which only PMTU probes expect."""

@@ -35,6 +35,11 @@ class IcmpError:
         self.kind, self.code, self.offender, self.mtu = kind, code, offender, mtu
 
     @property
+    def type_and_code(self) -> tuple[int, int]:
+        """The value of the column `icmp`."""
+        return self.kind, self.code
+
+    @property
     def too_large(self) -> bool:
         """Whether this is "fragmentation needed and DF set", which comes with the next-hop `mtu`."""
         return self.kind == ICMP_UNREACHABLE and self.code == FRAGMENTATION_NEEDED
@@ -77,7 +82,7 @@ def read_error_queue(sock: socket.socket) -> tuple[bytes, Any, IcmpError | None]
 
 def classify_icmp_error(error: IcmpError, target: str) -> tuple[str, str]:
     """Return (outcome, detail): refused for "port unreachable" from the target itself, otherwise prohibited."""
-    refused = (error.kind, error.code) == (ICMP_UNREACHABLE, PORT_UNREACHABLE) and error.offender == target
+    refused = error.type_and_code == (ICMP_UNREACHABLE, PORT_UNREACHABLE) and error.offender == target
     return (REFUSED if refused else PROHIBITED), str(error)
 
 

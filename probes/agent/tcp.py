@@ -99,7 +99,7 @@ class TcpBatch(Batch):
                 outcome, detail = (
                     classify_icmp_error(icmp_error, self.targets[index][0]) if icmp_error else classify_errno(code)
                 )
-                self.close_probe(fd, outcome, detail=detail)
+                self.close_probe(fd, outcome, detail=detail, icmp=icmp_error.type_and_code if icmp_error else None)
             return
         if mask & select.EPOLLOUT:
             request = self.exchange.request(index, self.targets[index])

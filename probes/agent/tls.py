@@ -77,7 +77,7 @@ def handshake(target: dict[str, Any], timeout: float, alert_timeout: float, dead
         result["response"] = base64.b64encode(response or b"").decode("ascii")
     except ssl.SSLError as error:
         message = "%s: %s" % (error.reason, error) if error.reason else str(error)
-        result["alert" if "ALERT" in message else "detail"] = message
+        result["alert" if "ALERT" in (error.reason or str(error)) else "detail"] = message
     except OSError as error:
         result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
         result["detail"] = str(error)

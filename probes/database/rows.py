@@ -35,7 +35,7 @@ _WRITE_LARGE, _READ_LARGE = "INSERT INTO large_rows VALUES (%s, %s)", "SELECT co
 
 
 def probe_small_rows(
-    regions: Sequence[str], sessions: Mapping[str, SqlSession], errors: MutableMapping[str, str]
+    regions: Sequence[str], sessions: Mapping[str, SqlSession], errors: MutableMapping[str, DatabaseError]
 ) -> Iterator[CrossRegionRead]:
     """Yield one result per ordered pair of regions. `TABLES` must exist.
 
@@ -50,12 +50,10 @@ def probe_small_rows(
             try:
                 sessions[source].query(_WRITE_SMALL, (row,), within=TIMEOUT)
             except DatabaseError as error:
-                errors[source] = str(error)
+                errors[source] = error
         acknowledged = time.monotonic()
         if source in errors:
-            yield from (
-                CrossRegionRead(source, other, None, detail=f"write failed: {errors[source]}") for other in others
-            )
+            yield from (_failed("write", source, other, errors[source]) for other in others)
             continue
         read = partial(_read_row, sessions, errors, row, source, acknowledged)
         yield from (result for _, result in map_concurrently(read, others))
@@ -63,18 +61,18 @@ def probe_small_rows(
 
 def _read_row(
     sessions: Mapping[str, SqlSession],
-    errors: Mapping[str, str],
+    errors: Mapping[str, DatabaseError],
     row: UUID,
     source: str,
     acknowledged: float,
     region: str,
 ) -> CrossRegionRead:
     if region not in sessions:
-        return CrossRegionRead(source, region, None, detail=f"read failed: {errors[region]}")
+        return _failed("read", source, region, errors[region])
     try:
         rows = sessions[region].query(_READ_SMALL, (row,), within=TIMEOUT)
     except DatabaseError as error:
-        return CrossRegionRead(source, region, None, detail=f"read failed: {error}")
+        return _failed("read", source, region, error)
     return CrossRegionRead(source, region, bool(rows), time.monotonic() - acknowledged)
 
 
@@ -108,10 +106,10 @@ def _repeat(first: CrossRegionRead, connect: Callable[[str], SqlSession]) -> Cro
         try:
             sessions = {region: stack.enter_context(closing(connect(region))) for region in pair}
         except DatabaseError as error:
-            return replace(first, detail="not repeated", repetition=Repetition(first.detail, str(error)))
+            return replace(first, detail="not repeated", code="", repetition=Repetition(first.detail, str(error)))
         if not (control := _probe_row(*pair, sessions, CONTROL_BYTES)).seen:
             failure = f"a small row: {control.detail or 'missing'}"
-            return replace(first, detail="not repeated", repetition=Repetition(first.detail, failure))
+            return replace(first, detail="not repeated", code="", repetition=Repetition(first.detail, failure))
         return replace(_probe_row(*pair, sessions, ROW_BYTES), repetition=Repetition(first.detail))
 
 
@@ -120,12 +118,12 @@ def _probe_row(source: str, target: str, sessions: Mapping[str, SqlSession], siz
     try:
         _session(sessions, source).query(_WRITE_LARGE, (key, content), within=TIMEOUT)
     except DatabaseError as error:
-        return CrossRegionRead(source, target, None, None, f"write failed: {error}", size)
+        return _failed("write", source, target, error, size)
     written = time.monotonic()
     try:
         rows = _session(sessions, target).query(_READ_LARGE, (key,), within=TIMEOUT)
     except DatabaseError as error:
-        return CrossRegionRead(source, target, None, None, f"read failed: {error}", size)
+        return _failed("read", source, target, error, size)
     intact = [tuple(row) for row in rows] == [(content,)]
     return CrossRegionRead(source, target, intact, time.monotonic() - written, "", size)
 
@@ -134,3 +132,7 @@ def _session(sessions: Mapping[str, SqlSession], region: str) -> SqlSession:
     if region not in sessions:
         raise DatabaseError(f"no SQL session from {region}")
     return sessions[region]
+
+
+def _failed(step: str, source: str, target: str, error: DatabaseError, size: int = 0) -> CrossRegionRead:
+    return CrossRegionRead(source, target, seen=None, detail=f"{step} failed: {error}", size=size, code=error.code)

@@ -5,6 +5,7 @@ A vantage point is reached through a command prefix: `nsenter` in the lab, `ssh`
 
 import errno
 import os
+import re
 import shlex
 import signal
 import socket
@@ -13,6 +14,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
+from itertools import takewhile
 from pathlib import PurePath
 
 from meshproof.concurrency import map_concurrently
@@ -30,6 +32,34 @@ SSH_FAILED = 255
 
 SBIN_DIRECTORIES = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 """Appended to PATH, which may lack them for non-root users."""
+
+_CONNECT_ERRORS = {
+    "Connection refused": ProbeOutcome.REFUSED,
+    "Connection timed out": ProbeOutcome.DROPPED,
+    "Operation timed out": ProbeOutcome.DROPPED,  # macOS and musl
+}
+# Only as the last line: if a jump host cannot be reached, the outer `ssh` adds a line of its own.
+_DIRECT_CONNECT = re.compile(r"^ssh: connect to host (?P<host>\S+) port \d+: (?P<error>[\w ]+)\s*\Z", re.MULTILINE)
+_FORWARDED_CONNECT = re.compile(r"^channel \d+: open failed: connect failed: (?P<error>[\w ]+)", re.MULTILINE)
+
+
+class SshFailed(ExecFailed):
+    """`ssh` could not log in. `outcome` is what that shows about the host's SSH port."""
+
+    def __init__(self, message: str, outcome: ProbeOutcome = ProbeOutcome.INCONCLUSIVE) -> None:
+        super().__init__(message)
+        self.outcome = outcome
+
+
+def ssh_port_outcome(vantage_point: VantagePoint, stderr: str) -> ProbeOutcome:
+    """Classify OpenSSH's error output. Only a failed TCP connection to the host itself is conclusive."""
+    direct = _DIRECT_CONNECT.search(stderr)
+    if direct and _ssh_hops(vantage_point) > 1:
+        last_hop = takewhile(lambda argument: PurePath(argument).name != SSH, reversed(vantage_point.command))
+        if direct["host"] not in (argument.rpartition("@")[2] for argument in last_hop):
+            return ProbeOutcome.INCONCLUSIVE
+    failure = direct or _FORWARDED_CONNECT.search(stderr)
+    return _CONNECT_ERRORS.get(failure["error"] if failure else "", ProbeOutcome.INCONCLUSIVE)
 
 
 def list_vantage_points(fleet: Fleet, kind: VantageKind) -> tuple[VantagePoint, ...]:
@@ -53,7 +83,7 @@ def run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes = b"", wit
     It has no terminal, so it cannot prompt for a password. A timeout or interrupt kills the local process group.
 
     Raises:
-        ExecFailed: the prefix cannot be executed, `ssh` failed, or the output is incomplete.
+        ExecFailed: the prefix cannot be executed, `ssh` failed (`SshFailed`), or the output is incomplete.
         DeadlineExceeded: it took longer than `within`, connecting included.
     """
     with timed(f"vantage point {vantage_point.name} {describe_command(argv)}") as entry:
@@ -91,7 +121,8 @@ def _run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes, within: 
             process.communicate()
     if process.returncode == SSH_FAILED and uses_ssh(vantage_point):
         message = stderr[-400:].decode("utf-8", "replace").strip()
-        raise ExecFailed(f"{vantage_point.name}: ssh failed: {message or 'no error output'}")
+        outcome = ssh_port_outcome(vantage_point, message)
+        raise SshFailed(f"{vantage_point.name}: ssh failed: {message or 'no error output'}", outcome)
     return ExecResult(process.returncode, stdout, stderr)
 
 

@@ -29,10 +29,10 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
     )
     for gateway in (gateway for gateway in gateways if not gateway.node):
         subject, expected = ObjectRef(gateway.region, gateway.endpoint), "an SQL connection"
-        if refusal := explain_refusal(gateway.detail):
+        if refusal := explain_refusal(gateway.detail, gateway.code):
             gaps.append(Finding(subject, expected, refusal))
         else:
-            cause = _NO_SESSION if "SQLSTATE" in gateway.detail else _NO_ANSWER
+            cause = _NO_SESSION if gateway.code else _NO_ANSWER
             violations.append(Finding(subject, expected, gateway.detail or "no response", cause))
     return conclude(
         expected=f"{public}:{database_of(plan).sql_port} accepts SQL connections in every region",
@@ -60,13 +60,13 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
     )
     for region in plan.regions:
         gateways = [gateway for gateway in database.gateways if gateway.region == region.name]
-        detail = next((gateway.detail for gateway in gateways if gateway.detail), "")
+        detail, code = next(((gateway.detail, gateway.code) for gateway in gateways if gateway.detail), ("", ""))
         for operation, outcome in operations:
             outcomes = {outcome(gateway) for gateway in gateways}
             subject = "clients in " + RegionRef(region.name)
             if True in outcomes:
                 continue
-            if refusal := explain_refusal(detail):
+            if refusal := explain_refusal(detail, code):
                 gaps.append(Finding(subject, f"successful {operation}", refusal))
             elif False in outcomes:
                 violations.append(Finding(subject, f"successful {operation}", detail or f"all {operation} failed"))
@@ -81,7 +81,7 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
             cause = "the read is stale, or went to a different database cluster"
             violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause))
         elif (read is None and not gaps) or (read and read.seen is None):
-            reason = explain_refusal(read.detail) or read.detail if read and read.detail else "not attempted"
+            reason = explain_refusal(read.detail, read.code) or read.detail if read and read.detail else "not attempted"
             gaps.append(Finding(subject, "a completed write and read", reason))
     return conclude(
         expected="clients in every region can read and write, and a committed row is immediately visible in the others",

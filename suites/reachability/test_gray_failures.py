@@ -33,6 +33,7 @@ from meshproof.model.facts import (
     PayloadExchange,
     RouteLookup,
     RttSample,
+    forwards,
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
@@ -375,7 +376,7 @@ def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Ve
     lookups = [each for each in database_routes.lookups if not each.origin or each.pair.source in forwarding]
     wrong: defaultdict[tuple[str, str], list[RouteLookup]] = defaultdict(list)
     for each in lookups:
-        if each.discarded or ("dev " in each.reference and each.route != each.reference):
+        if each.discarded or (forwards(each.reference) and each.route != each.reference):
             wrong[each.pair.source].append(each)
     violations = []
     for node, found in wrong.items():
@@ -384,7 +385,7 @@ def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Ve
         violations.append(
             Finding(
                 PathRef(qualify_name(node), targets),
-                first.reference if "dev " in first.reference else "a route that forwards",
+                first.reference if forwards(first.reference) else "a route that forwards",
                 f"the route {f'from {first.origin} ' if first.origin else ''}to {first.address} "
                 f"port {format_list(first.ports)} is {first.route}",
                 "a policy routing rule (`ip rule`) or a more specific route overrides the CNI's route",

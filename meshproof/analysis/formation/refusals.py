@@ -1,11 +1,10 @@
 """Recognize errors with which a healthy database refuses a request. They prove nothing about it or the network."""
 
-import re
+from collections.abc import Iterable
 
 THROTTLED = "concurrently open transactions"
 """Distinguishes licence throttling from an unlicensed feature, which has the same SQLSTATE."""
 
-_SQLSTATE = re.compile(r"\(SQLSTATE (\w{5})\)")
 _GUARDRAIL = "a guardrail or limit of the server refused it: raise that for the user of database.access"
 _REASONS = {
     "28": "the login was rejected: check database.access",
@@ -23,9 +22,18 @@ def with_sqlstate(message: str, code: str) -> str:
     return message + suffix if code and suffix not in message else message
 
 
-def explain_refusal(error: str) -> str:
-    """Return an error text from `with_sqlstate` with its reason if it is a refusal, and otherwise ""."""
-    if THROTTLED in error:
-        return f"the cluster is throttled: install a licence, or allow its telemetry: {error}"
-    codes = _SQLSTATE.findall(error)
-    return next((f"{why}: {error}" for start, why in _REASONS.items() for code in codes if code.startswith(start)), "")
+def explain_refusal(message: str, code: str) -> str:
+    """Return an error message with its reason if its SQLSTATE is that of a refusal, and otherwise ""."""
+    reason = _reason(code)
+    if code and THROTTLED in message:
+        reason = "the cluster is throttled: install a licence, or allow its telemetry"
+    return f"{reason}: {with_sqlstate(message, code)}" if reason else ""
+
+
+def deciding_code(codes: Iterable[str]) -> str:
+    """Return the SQLSTATE that stands for several failed attempts: the first refusal, else the first of any kind."""
+    return max(filter(None, codes), key=lambda code: bool(_reason(code)), default="")
+
+
+def _reason(code: str) -> str:
+    return next((reason for start, reason in _REASONS.items() if code.startswith(start)), "")

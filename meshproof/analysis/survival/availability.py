@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import accumulate, pairwise, zip_longest
 
-from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
+from meshproof.analysis.formation.refusals import explain_refusal
 from meshproof.analysis.survival.interruptions import Interruption, find_interruptions
 from meshproof.model.facts.operation import READS, Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
@@ -285,7 +285,7 @@ def is_error(operation: Operation) -> bool:
 
 def refusal_of(operation: Operation) -> str:
     """Return why the server refused an operation, as when it is throttled, or "". The fault did not cause that."""
-    return operation.code and explain_refusal(with_sqlstate(operation.message, operation.code))
+    return explain_refusal(operation.message, operation.code)
 
 
 def refused_time(operations: Iterable[Operation], region: str, since: float, until: float) -> float:

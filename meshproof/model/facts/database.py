@@ -4,8 +4,9 @@ All engines share these types. Fields that an engine does not support stay empty
 """
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
+from typing import Self
 
 from meshproof.model.facts.gap import FactFamily, Gap, Repetition
 
@@ -74,6 +75,7 @@ class Gateway:
         read: whether a consistent read succeeded; None if not attempted.
         written: whether a write was acknowledged; None if not attempted.
         detail: the error message.
+        code: its SQLSTATE; "" if no server answered.
     """
 
     region: str
@@ -85,6 +87,11 @@ class Gateway:
     read: bool | None = None
     written: bool | None = None
     detail: str = ""
+    code: str = ""
+
+    def with_error(self, message: str, code: str) -> Self:
+        """Add an error, unless there is an earlier one."""
+        return self if self.detail else replace(self, detail=message, code=code)
 
 
 @dataclass(frozen=True)
@@ -180,6 +187,7 @@ class CrossRegionRead:
         seen: whether the read returned the row; None if the write or the read failed.
         latency: seconds from the commit's acknowledgement to the read's response.
         size: bytes of a large row; 0 for a small row.
+        code: the SQLSTATE of the error in `detail`; "" if no server answered.
     """
 
     written_in: str
@@ -189,6 +197,7 @@ class CrossRegionRead:
     detail: str = ""
     size: int = 0
     repetition: Repetition | None = None
+    code: str = ""
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts.gap import FactFamily, Gap
-from meshproof.model.facts.reachability import ProbeOutcome
+from meshproof.model.facts.reachability import IcmpMessage, ProbeOutcome
 from meshproof.model.plan import PolicyRole
 
 LabelPairs = tuple[tuple[str, str], ...]
@@ -260,6 +260,7 @@ class FlowTrial:
         control: whether the positive controls passed before and after; None if there are none.
         before_labelling: with the mode `LABELLED_LATER`, whether the target did not have its labels yet.
         rtt: in seconds, if the target answered.
+        icmp: the ICMP error that ended it, if any.
     """
 
     source: int
@@ -273,6 +274,7 @@ class FlowTrial:
     detail: str = ""
     before_labelling: bool = False
     rtt: float | None = field(default=None, compare=False)
+    icmp: IcmpMessage | None = None
 
 
 @dataclass(frozen=True)

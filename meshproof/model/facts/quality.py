@@ -245,6 +245,11 @@ class DatabasePorts(FactFamily):
     samples: tuple[ServiceSample, ...] = ()
 
 
+def forwards(route: str) -> bool:
+    """Return whether a route in the notation of `ip route`, such as `RouteLookup.route`, has an output device."""
+    return "dev" in route.split()
+
+
 @dataclass(frozen=True)
 class RouteLookup:
     """The kernel's routing decision on `pair.source` for a database pod on `pair.target`, as by `ip route get`.
@@ -268,7 +273,7 @@ class RouteLookup:
     @property
     def discarded(self) -> bool:
         """Whether the kernel does not forward the packet."""
-        return "dev " not in self.route
+        return not forwards(self.route)
 
 
 @dataclass(frozen=True)

@@ -39,6 +39,24 @@ class ProbeOutcome(str, Enum):
     INCONCLUSIVE = "inconclusive"
 
 
+@dataclass(frozen=True)
+class IcmpMessage:
+    """The type and code of an ICMP error (RFC 792; RFC 1812, 5.2.7.1). The agent converts those of ICMPv6."""
+
+    type: int
+    code: int
+
+    @property
+    def filtered(self) -> bool:
+        """Whether it is "administratively prohibited"."""
+        return (self.type, self.code) in ((3, 9), (3, 10), (3, 13))
+
+    @property
+    def unroutable(self) -> bool:
+        """Whether it is "network unreachable" or "time to live exceeded"."""
+        return (self.type, self.code) in ((3, 0), (11, 0))
+
+
 class ProbeProtocol(str, Enum):
     """The IP protocol of a probe."""
 

@@ -323,10 +323,13 @@ class _ExperimentRun:
                 return since
         unavailable = [name for name in self._regions if not is_available(name)]
         failed = (op for op in history.completed_since(started) if is_error(op) and op.region in unavailable)
-        error = next((with_sqlstate(f"{op.data}: {op.message or 'failed'}", op.code) for op in failed), "none")
+        error = "none"
+        if operation := next(failed, None):
+            message = f"{operation.data}: {operation.message or 'failed'}"
+            error = explain_refusal(message, operation.code) or with_sqlstate(message, operation.code)
         raise PreconditionError(
             f"clients in {format_list(unavailable)} reached no steady state within {within.total_seconds():g} s; "
-            f"no fault was injected (last error: {explain_refusal(error) or error})"
+            f"no fault was injected (last error: {error})"
         )
 
     def _inject_and_heal(self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str]) -> None:

@@ -285,7 +285,7 @@ class CockroachDB:
                 version = _release(query)
             except DatabaseError as error:
                 parts = (*STATUS_PARTS, *WRITE_PARTS)
-                gaps.append(Gap("", "the database", explain_refusal(str(error)) or str(error), parts))
+                gaps.append(Gap("", "the database", explain_refusal(str(error), error.code) or str(error), parts))
                 return replace(facts, gaps=tuple(gaps))
             if gaps:
                 counts, gaps = self._counts(cluster)
@@ -338,12 +338,14 @@ class CockroachDB:
                     cluster = _query_scalar(query, "SELECT crdb_internal.cluster_id()")
                 return Gateway(region, endpoint, session.node, session.node_region, cluster, version)
         except DatabaseError as error:
-            return Gateway(region, endpoint, "", "", "", "", read=False, written=False, detail=str(error))
+            return Gateway(
+                region, endpoint, "", "", "", "", read=False, written=False, detail=str(error), code=error.code
+            )
 
     def _probe_reads_and_writes(self, facts: DatabaseFacts) -> DatabaseFacts:
         """Add the results of writing and reading rows through each region's SQL endpoint."""
         sessions: dict[str, SqlSession] = {}
-        errors: dict[str, str] = {}
+        errors: dict[str, DatabaseError] = {}
 
         def connect(region: str) -> SqlSession:
             return self._session(region, self._service_hosts[region], self.database, CONNECT_TIMEOUT)
@@ -357,12 +359,12 @@ class CockroachDB:
                 try:
                     sessions[region] = connect(region)
                 except SessionError as error:
-                    errors[region] = str(error)
+                    errors[region] = error
             small = tuple(rows.probe_small_rows(self._regions, sessions, errors))
             large = tuple(rows.probe_large_rows(self._regions, sessions, connect, small))
         except DatabaseError as error:
             gap = Gap.of("", "the temporary database", error, WRITE_PARTS)
-            gateways = tuple(replace(item, detail=item.detail or str(error)) for item in facts.gateways)
+            gateways = tuple(item.with_error(str(error), error.code) for item in facts.gateways)
             return replace(facts, gateways=gateways, gaps=(*facts.gaps, gap))
         finally:
             for session in sessions.values():
@@ -376,8 +378,9 @@ class CockroachDB:
             region = gateway.region
             reads = [item.seen for item in small if item.read_in == region and item.written_in not in errors]
             read = any(seen is not None for seen in reads) if reads else gateway.read
-            detail = gateway.detail or errors.get(region, "")
-            return replace(gateway, read=read, written=region not in errors, detail=detail)
+            if failure := errors.get(region):
+                gateway = gateway.with_error(str(failure), failure.code)
+            return replace(gateway, read=read, written=region not in errors)
 
         return replace(
             facts,

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import PlannedMember, database_of
+from meshproof.analysis.formation.refusals import deciding_code
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Fleet
@@ -90,7 +91,7 @@ class PatroniClient:
         if write:
             parameters["target_session_attrs"] = "read-write"
         errors: list[str] = []
-        code = ""
+        codes = []
         for member in members:
             now = time.monotonic()
             if now >= deadline:
@@ -102,14 +103,14 @@ class PatroniClient:
                 )
             except (SessionError, OSError) as error:
                 errors.append(self._describe_error(region, member.name, error))
-                code = code or getattr(error, "code", "")
+                codes.append(getattr(error, "code", ""))
                 if write:
                     order.record(member, success=False)
                 continue
             if write:
                 order.record(member, success=True)
             return SqlSession(connection, self._names.get(member.name, ""), member.region)
-        raise SessionError("; ".join(errors) or f"no member is planned in {region}", code)
+        raise SessionError("; ".join(errors) or f"no member is planned in {region}", deciding_code(codes))
 
     def connect_host(self, region: str, host: str, *, within: timedelta) -> SqlSession:
         """Connect from a region to a host name. Raises SessionError."""
@@ -130,6 +131,7 @@ class PatroniClient:
     def primary_session(self, database: str) -> Iterator[SqlSession]:
         """Yield a session with the primary from the first region that reaches it. Raises DatabaseError."""
         errors = []
+        codes = []
         for region in self.regions:
             try:
                 members = self._host_orders[region].members()
@@ -138,11 +140,12 @@ class PatroniClient:
                 )
             except SessionError as error:
                 errors.append(f"from {region}: {error}")
+                codes.append(error.code)
                 continue
             with closing(session):
                 yield session
             return
-        raise DatabaseError("; ".join(errors))
+        raise DatabaseError("; ".join(errors), deciding_code(codes))
 
     @contextmanager
     def temporary_tables(self, columns: Mapping[str, str]) -> Iterator[None]:

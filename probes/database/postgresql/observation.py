@@ -278,17 +278,18 @@ class _Writes:
 
     small: tuple[CrossRegionRead, ...]
     large: tuple[CrossRegionRead, ...]
-    errors: Mapping[str, str]
+    errors: Mapping[str, DatabaseError]
     gaps: tuple[Gap, ...] = ()
 
     def apply(self, gateway: Gateway) -> Gateway:
         """Add the results of the gateway's region."""
+        if error := self.errors.get(gateway.region):
+            gateway = gateway.with_error(str(error), error.code)
         return replace(
             gateway,
             # A client fails over to the next member if the local one is down.
             read=gateway.read or any(read.read_in == gateway.region and read.seen is not None for read in self.small),
             written=gateway.region not in self.errors,
-            detail=gateway.detail or self.errors.get(gateway.region, ""),
         )
 
 
@@ -305,7 +306,7 @@ def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, 
     except DatabaseError as error:
         if writes is None:  # otherwise only the cleanup failed
             gap = Gap.of("", "the temporary table", error, ("cross_region_reads", "large_rows"))
-            return _Writes((), (), dict.fromkeys(database.regions, str(error)), (gap,))
+            return _Writes((), (), dict.fromkeys(database.regions, error), (gap,))
     return writes
 
 
@@ -318,7 +319,7 @@ def _probe_gateway(database: PatroniClient, region: str) -> Gateway:
             [(address, version)] = session.query(SERVER_INFO, within=TIMEOUT)
             [(cluster,)] = session.query(CLUSTER_ID, within=TIMEOUT)
     except DatabaseError as error:
-        return Gateway(region, endpoint, "", "", "", "", read=False, detail=str(error))
+        return Gateway(region, endpoint, "", "", "", "", read=False, detail=str(error), code=error.code)
     return Gateway(region, endpoint, address, "", cluster, version, read=True)
 
 
@@ -328,15 +329,15 @@ def _with_node(gateway: Gateway, nodes: Sequence[DatabaseNode], servers: dict[st
 
 
 @contextmanager
-def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, str]]]:
+def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, DatabaseError]]]:
     """Create the tables; yield read-write sessions and connection errors, both by region."""
     with database.temporary_tables(rows.TABLES):
         writers: dict[str, SqlSession] = {}
-        errors: dict[str, str] = {}
+        errors: dict[str, DatabaseError] = {}
         connect = partial(database.connect, within=TIMEOUT * 2)
         for region, session in map_concurrently(connect, database.regions, catch=DatabaseError):
             if isinstance(session, DatabaseError):
-                errors[region] = str(session)
+                errors[region] = session
             else:
                 writers[region] = session
         try:

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
+from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, Participant, ProbeMode, ProbeOutcome
 from meshproof.polling import poll
 from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
@@ -217,6 +217,7 @@ def _try_once(
                     )
                 ),
                 rtt=results[flow].rtt,
+                icmp=results[flow].icmp,
             )
             for flow in flows
         ),
@@ -249,6 +250,7 @@ class _ProbeResult:
     detail: str = ""
     mark: str = ""
     rtt: float | None = None
+    icmp: IcmpMessage | None = None
 
 
 @dataclass
@@ -294,10 +296,12 @@ class _SourcePlan:
                 yield from ((flow, _ProbeResult(ProbeOutcome.INCONCLUSIVE, response["error"])) for flow in flows)
             return
         for (_kind, flows), batch in zip(self.batches(phase), response["batches"], strict=True):
-            columns = (column(batch, name) for name in ("outcome", "detail"))
-            for index, (flow, rtt_us, outcome, detail) in enumerate(zip(flows, batch["rtt_us"], *columns, strict=True)):
+            columns = (column(batch, name) for name in ("outcome", "detail", "icmp"))
+            rows = zip(flows, batch["rtt_us"], *columns, strict=True)
+            for index, (flow, rtt_us, outcome, detail, icmp) in enumerate(rows):
                 mark = f"{self.mark}{phase:04x} {index}"
-                yield flow, _ProbeResult(ProbeOutcome(outcome), detail or "", mark, rtt_us and rtt_us / 1e6)
+                message = IcmpMessage(*icmp) if icmp else None
+                yield flow, _ProbeResult(ProbeOutcome(outcome), detail or "", mark, rtt_us and rtt_us / 1e6, message)
 
 
 def _describe_node_port(flow: FlowSpec) -> str:

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from meshproof.analysis.underlay.nodes import PortPlan, PortProbeSpec, plan_port_probes
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ExecFailed, ProbeError
+from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
@@ -47,7 +47,14 @@ from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, r
 from meshproof.probes.runtime.clocks import estimate_clock_offset
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
-from meshproof.probes.runtime.vantage_point import connect_from_runner, list_vantage_points, run, run_agent_at, uses_ssh
+from meshproof.probes.runtime.vantage_point import (
+    SshFailed,
+    connect_from_runner,
+    list_vantage_points,
+    run,
+    run_agent_at,
+    uses_ssh,
+)
 
 MAX_HOPS = 8
 """Exceeds the visible hop count between any two regions of a cloud."""
@@ -285,10 +292,8 @@ def ssh_login_as_probe(vantage: VantagePoint, error: ProbeError | None) -> Exter
     outcome = ProbeOutcome.INCONCLUSIVE
     if error is None:
         outcome = ProbeOutcome.OPEN
-    elif isinstance(error, ExecFailed) and "refused" in message:
-        outcome = ProbeOutcome.REFUSED
-    elif isinstance(error, ExecFailed) and "timed out" in message:
-        outcome = ProbeOutcome.DROPPED
+    elif isinstance(error, SshFailed):
+        outcome = error.outcome
     address = str(vantage.address or vantage.name)
     return ExternalPortProbe(
         VantageKind.ADMIN, vantage.region, vantage.name, address, PortRole.SSH, ProbeProtocol.TCP, 22, outcome, message

@@ -11,7 +11,7 @@ import pytest
 
 from meshproof.analysis.flows import FlowEvaluator, FlowLayer
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import FlowTrial, Gap, LabelledNamespace, Policies, PolicyObject, ProbeOutcome
+from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, LabelledNamespace, Policies, PolicyObject, ProbeOutcome
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import DatabasePlan, PolicyPlan, PolicyRole, Waiver
@@ -133,7 +133,14 @@ class Network(Clusters):
             outcome = self.answer(endpoints[spec.source].participant, endpoints[spec.target].participant, spec.port)
             rtt = next(self.rtts, 0.001) if spec.must_pass and spec.kind == "connect" else None
             return FlowTrial(
-                spec.source, spec.target, PROTOCOLS[spec.kind], spec.port, outcome, detail=self.detail, rtt=rtt
+                spec.source,
+                spec.target,
+                PROTOCOLS[spec.kind],
+                spec.port,
+                outcome,
+                detail=self.detail,
+                icmp=self.icmp,
+                rtt=rtt,
             )
 
         return TrialBatch(tuple(map(trial, specs)))
@@ -418,11 +425,12 @@ def test_a_rejection_of_one_source_is_not_a_missing_listener(network):
 
 
 @pytest.mark.parametrize(
-    ("detail", "layer"),
-    [("network unreachable", FlowLayer.ROUTE), ("communication administratively prohibited", FlowLayer.FILTER)],
+    ("icmp", "layer"),
+    [((3, 0), FlowLayer.ROUTE), ((11, 0), FlowLayer.ROUTE), ((3, 13), FlowLayer.FILTER), ((3, 1), FlowLayer.LISTENER)],
 )
-def test_an_icmp_error_names_the_layer(network, detail, layer):
-    network.detail, network.answer = detail, failing(ProbeOutcome.PROHIBITED, lambda s, t, port: port == 443)
+def test_an_icmp_error_names_the_layer(network, icmp, layer):
+    network.icmp = IcmpMessage(*icmp)
+    network.answer = failing(ProbeOutcome.PROHIBITED, lambda s, t, port: port == 443)
     assert network.verdict("203.0.113.7").layer is layer
 
 

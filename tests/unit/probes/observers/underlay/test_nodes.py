@@ -1,5 +1,6 @@
 """Test how the underlay observer parses agent results, sysctl files and Kubernetes objects."""
 
+from datetime import timedelta
 from fractions import Fraction
 from ipaddress import IPv4Address
 from types import SimpleNamespace
@@ -31,6 +32,7 @@ from meshproof.probes.observers.underlay.nodes import (
     with_persistence,
 )
 from meshproof.probes.observers.underlay.sysctl import parse_persistence
+from meshproof.probes.runtime import vantage_point
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 A = ProbeEndpoint("east", "east-1", "east-1", IPv4Address("10.0.1.10"), True)
@@ -213,14 +215,7 @@ def test_prefers_public_address_from_cloud(by_cloud, by_cluster, public):
     ("error", "outcome"),
     [
         (None, ProbeOutcome.OPEN),
-        (
-            ExecFailed("east-1: ssh did not get through: connect to host 10.0.1.10 port 22: Connection refused"),
-            ProbeOutcome.REFUSED,
-        ),
-        (
-            ExecFailed("east-1: ssh did not get through: connect to host x port 22: Connection timed out"),
-            ProbeOutcome.DROPPED,
-        ),
+        (ExecFailed("east-1: Connection refused"), ProbeOutcome.INCONCLUSIVE),
         (ExecFailed("east-1: ssh did not get through: Permission denied (publickey)"), ProbeOutcome.INCONCLUSIVE),
         (DeadlineExceeded("east-1: no end within 20 s"), ProbeOutcome.INCONCLUSIVE),
     ],
@@ -228,3 +223,30 @@ def test_prefers_public_address_from_cloud(by_cloud, by_cluster, public):
 def test_classifies_ssh_errors(error, outcome):
     node = VantagePoint(VantageKind.NODE, "east-1", ("ssh", "east-1"), "east", A.address)
     assert ssh_login_as_probe(node, error).outcome is outcome
+
+
+JUMP_FAILED = "\r\nConnection closed by UNKNOWN port 65535"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "stderr", "outcome"),
+    [
+        ("node", "ssh: connect to host 10.0.1.10 port 22: Connection refused", "refused"),
+        ("node", "ssh: connect to host node port 22: Connection timed out", "dropped"),
+        ("node", "ssh: connect to host node port 22: Operation timed out", "dropped"),
+        ("node", "sign_and_send_pubkey: signing failed: agent refused operation", "inconclusive"),
+        ("node", "Error connecting to agent: Connection refused", "inconclusive"),
+        ("node", "Connection timed out during banner exchange", "inconclusive"),
+        ("-J bastion node", "ssh: connect to host bastion port 22: Connection refused" + JUMP_FAILED, "inconclusive"),
+        ("-J bastion node", "channel 0: open failed: connect failed: Connection refused" + JUMP_FAILED, "refused"),
+        ("bastion ssh admin@node", "ssh: connect to host bastion port 22: Connection refused", "inconclusive"),
+        ("bastion ssh admin@node", "ssh: connect to host node port 22: Connection refused", "refused"),
+    ],
+)
+def test_only_a_failed_connection_to_the_node_is_conclusive(tmp_path, arguments, stderr, outcome):
+    ssh = tmp_path / "ssh"
+    ssh.write_text(f"echo '{stderr}\r' >&2; exit 255")
+    node = VantagePoint(VantageKind.NODE, "east-1", ("sh", str(ssh), *arguments.split()), "east", A.address)
+    with pytest.raises(ExecFailed) as raised:
+        vantage_point.run(node, ["true"], within=timedelta(minutes=1))
+    assert ssh_login_as_probe(node, raised.value).outcome is ProbeOutcome(outcome)
