@@ -80,7 +80,11 @@ class Pipeline:
         return [each for each in self.infrastructure.resources() if each.environment == self.environment.name]
 
     def begin(self, *, keep: bool, until: str = ADDONS) -> ProvisioningRun:
-        """Return the run that exists, or pass the preflight checks and record a new one. Creates no resource."""
+        """Return the run that exists, or pass the preflight checks and record a new one. Creates no resource.
+
+        Raises:
+            ProvisionError: a tool is missing, a preflight check fails, or the existing run cannot be resumed here.
+        """
         stage_tools = {INFRASTRUCTURE: (), BOOTSTRAP: ("ssh",), ADDONS: ("ssh", *required_tools(self.environment))}
         require_tools((*self.infrastructure.tools, *stage_tools[until]))
         if until == ADDONS:
@@ -136,7 +140,11 @@ class Pipeline:
         return existing
 
     def reap(self, now: datetime, *, dry_run: bool = False) -> list[ManagedResource]:
-        """Delete the runs, of any environment, whose resources have all expired, and return those resources."""
+        """Delete the runs, of any environment, whose resources have all expired, and return those resources.
+
+        Raises:
+            ProvisionError: a tool is missing, or some resources could not be listed or deleted.
+        """
         require_tools(self.infrastructure.tools)
         # `up` gives all regions the same expiry, so an unavailable one need not keep the others running.
         existing, errors = _partial_list(self.infrastructure.resources)

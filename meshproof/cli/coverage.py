@@ -65,7 +65,15 @@ def predict_coverage(fleet: Fleet, *, all_outages: bool = False) -> RunResults:
         outcome, reason = verdict.outcome, verdict.observed
         results.append(
             CheckResult(
-                check.name, check.requirement, "call", outcome, reason, 0, warnings=conditions, opt_in=verdict.opt_in
+                check.name,
+                check.requirement,
+                "call",
+                outcome,
+                reason,
+                0,
+                warnings=conditions,
+                opt_in=verdict.opt_in,
+                prerequisites=verdict.prerequisites,
             )
         )
     return aggregate_results(load_catalogue(), selected, results, lost={}, fleet=fleet, narrowed=False)

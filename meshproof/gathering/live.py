@@ -178,7 +178,11 @@ class LiveSource:
             self._clusters.cancel()
 
     def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
-        """Wait for the database. A partitioned database is not queried, because every query would time out."""
+        """Wait for the database. A partitioned database is not queried, because every query would time out.
+
+        Raises:
+            RequirementInconclusive: the family is `database`, and the database cannot be queried.
+        """
         if not families()[family].needs_database:
             return
         reason = database_readiness.settle(run, self.clusters(run, fleet), self.probe_set(run), partitions)

@@ -144,7 +144,8 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
     if (tier := max(MINIMUM_TIER.get(each, Tier.READ_ONLY) for each in missing)) > fleet.tier:
         steps.append(ENABLED_BY[Capability.DISRUPTION] if tier is Tier.DISRUPTION else f"the tier {tier}")
     expected = EXPECTED_KEYS.difference(fleet.plan.scope.exclude)
-    return not_tested("", f"needs {' and '.join(dict.fromkeys(steps))}", opt_in=not expected.issuperset(steps))
+    verdict = not_tested("", f"needs {' and '.join(dict.fromkeys(steps))}", opt_in=not expected.issuperset(steps))
+    return replace(verdict, prerequisites=len(set(steps)))
 
 
 @dataclass(frozen=True)

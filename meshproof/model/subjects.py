@@ -25,11 +25,20 @@ class Place:
 
 
 @dataclass(frozen=True)
+class InOutage:
+    """The outage in which something was found and, for an anomaly in its history, the kind of that."""
+
+    name: str
+    anomaly: str = ""
+
+
+@dataclass(frozen=True)
 class Location:
     """The places of a subject, in the order of its text. Only a path has `targets`: the places at its far end."""
 
     places: tuple[Place, ...] = ()
     targets: tuple[Place, ...] = ()
+    outage: InOutage | None = None
 
 
 class Subject(str):
@@ -38,15 +47,17 @@ class Subject(str):
     location: Location
 
     def __new__(cls, text: str, *about: object) -> Self:
-        """Collect the places of `about`; values other than places and subjects have none."""
+        """Collect the places of `about`; values other than places, outages and subjects have none."""
         subject = str.__new__(cls, text)
         places: list[Place] = []
         targets: list[Place] = []
+        outage = None
         for each in about:
             location = Location((each,)) if isinstance(each, Place) else locate(each)
             places += location.places
             targets += location.targets
-        subject.location = Location(tuple(dict.fromkeys(places)), tuple(dict.fromkeys(targets)))
+            outage = each if isinstance(each, InOutage) else outage or location.outage
+        subject.location = Location(tuple(dict.fromkeys(places)), tuple(dict.fromkeys(targets)), outage)
         return subject
 
     def __add__(self, other: str) -> Subject:

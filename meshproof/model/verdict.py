@@ -74,6 +74,7 @@ class Verdict:
         gaps: the findings of a violated verdict that are missing facts rather than violations.
         opt_in: not tested only because an optional feature is off; see `not_tested`.
         needs_all_outages: that feature is `--outages all`, without which the headline can still be PASSED.
+        prerequisites: the number of missing prerequisites that a not-tested verdict names.
     """
 
     outcome: Outcome
@@ -88,6 +89,7 @@ class Verdict:
     gaps: tuple[Finding, ...] = ()
     opt_in: bool = False
     needs_all_outages: bool = False
+    prerequisites: int = 1
 
 
 def conclude(

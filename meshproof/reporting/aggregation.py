@@ -9,7 +9,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Waiver
-from meshproof.model.subjects import Location, Place
+from meshproof.model.subjects import InOutage, Location, Place
 from meshproof.model.verdict import Finding, GapReason, Outcome, worst_outcome
 from meshproof.reporting.model import count_verdicts
 from meshproof.storage.evidence import EvidenceRecord
@@ -37,6 +37,8 @@ class CheckResult:
         repeat: the command that verifies the requirement again.
         traceback: set if the phase ended with an unexpected exception.
         started: False if the run ended before this check.
+        ended: False if it did not start, or its worker was lost.
+        prerequisites: as in `Verdict`.
     """
 
     nodeid: str
@@ -62,6 +64,8 @@ class CheckResult:
     repeat: str = ""
     traceback: str = ""
     started: bool = True
+    ended: bool = True
+    prerequisites: int = 1
 
 
 @dataclass(frozen=True)
@@ -113,6 +117,11 @@ class RequirementResult:
     def objects(self) -> tuple[str, ...]:
         """The subjects of its findings, as a waiver must name them."""
         return tuple(dict.fromkeys(subject for check in self.checks for subject in check.subjects))
+
+    @property
+    def outages(self) -> tuple[InOutage, ...]:
+        """The outages that its findings are about."""
+        return tuple(dict.fromkeys(each.outage for check in self.checks for each in check.locations if each.outage))
 
     @property
     def remarks(self) -> tuple[str, ...]:
@@ -198,15 +207,17 @@ def aggregate_results(
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
     """A check that the plan or the flags rule out has the same verdict as in a complete run."""
     reason = problem or "the run ended before this check"
-    result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False)
+    result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False, ended=False)
     if fleet and (skip := entry.skip_verdict(fleet, check.needs)):
-        return replace(result, verdict=skip.outcome, reason=skip.observed, opt_in=skip.opt_in)
+        return replace(
+            result, verdict=skip.outcome, reason=skip.observed, opt_in=skip.opt_in, prerequisites=skip.prerequisites
+        )
     return result
 
 
 def _merge_phases(nodeid: str, requirement: str, phases: Sequence[CheckResult], lost: str | None) -> CheckResult:
     if lost is not None:
-        return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0)
+        return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0, ended=False)
     deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
     return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
 
@@ -221,7 +232,7 @@ def _row(
         return RequirementResult(requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks)
     deciding = [check for check in deciding if check.verdict is verdict]
     if verdict is Outcome.NOT_TESTED:  # name the most prerequisites, whatever the order in which the checks ran
-        deciding.sort(key=lambda check: (check.opt_in, -len(check.reason), check.reason))
+        deciding.sort(key=lambda check: (check.opt_in, -check.prerequisites, check.reason))
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))
     # A requirement is met by all of its checks together; for any other verdict the first reason is enough.
     reason = "; ".join(reasons) if verdict is Outcome.MET else reasons[0]

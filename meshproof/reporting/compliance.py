@@ -87,9 +87,13 @@ class Report:
     def headline(self) -> str:
         """The gate result and the coverage, in one line."""
         prefix = f"{self.replay.label}. " if self.replay else ""
+        return f"{prefix}{self.gate.result(self.exit_code)}: {self.coverage}"
+
+    @property
+    def coverage(self) -> str:
+        """The counts of the headline."""
         # Without the plan, it is unknown which requirements apply.
-        coverage = "no requirement was checked" if self.problem and not self.fleet else self.gate.coverage
-        return f"{prefix}{self.gate.result(self.exit_code)}: {coverage}"
+        return "no requirement was checked" if self.problem and not self.fleet else self.gate.coverage
 
     def confirm(self, row: RequirementResult) -> str:
         """Return the command that confirms a violation; "" if there is none."""
@@ -137,6 +141,7 @@ def _data(report: Report) -> dict[str, Any]:
             "instrument_retries": count_retries(run),
             "probe_bytes": report.probe_bytes,
             "replay_of": _original_run(report.replay.manifest) if report.replay else None,
+            "replay_label": report.replay.label if report.replay else "",
             "command": report.command,
             "user": f"{_user()}@{platform.node()}",
             "problem": report.problem,
@@ -150,6 +155,7 @@ def _data(report: Report) -> dict[str, Any]:
             "requested": gate.requested,
             "filters": gate.filters,
             "unneeded_exclusions": gate.unneeded_exclusions,
+            "coverage": report.coverage,
             "verified": gate.verified,
             "applicable": gate.applicable,
             "blocking": [row.requirement.id for row in gate.blocking],
@@ -223,6 +229,8 @@ def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord])
         remarks=row.remarks,
         objects=row.objects,
         follows_from=row.follows_from,
+        ended=deciding is not None and deciding.ended,
+        outages=row.outages,
         unobserved=row.unobserved,
         bug=row.bug,
         tests=tuple(CheckEntry.model_validate(check, from_attributes=True) for check in row.checks),

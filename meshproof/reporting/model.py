@@ -15,6 +15,7 @@ from meshproof.model.catalogue import Level, Method, Severity
 from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.layer import Layer
 from meshproof.model.plan import GateScope
+from meshproof.model.subjects import InOutage
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.storage.evidence import EvidenceRecord
 
@@ -47,6 +48,7 @@ class RunInfo(_Model):
     instrument_retries: int = Field(description="Retried API requests and execs.")
     probe_bytes: int = Field(default=0, description="Bytes of the transfers and the loss, latency and payload probes.")
     replay_of: OriginalRun | None
+    replay_label: str = Field(default="", description="The text that marks the reports of a replay.")
     command: str = Field(description="The command line, with credentials redacted.")
     user: str = Field(description="USER@HOST of the runner.")
     problem: str | None = Field(description="An error of the run itself, such as a failed setup or an interruption.")
@@ -63,6 +65,7 @@ class GateInfo(_Model):
     requested: tuple[str, ...] = Field(description="The values of --requirement, which replace the scope.")
     filters: tuple[str, ...] = Field(default=(), description="The arguments that limit the run; empty for a full run.")
     unneeded_exclusions: tuple[str, ...] = Field(default=(), description="Entries of scope.exclude that are all met.")
+    coverage: str = Field(default="", description="The counts, as in the summary.")
     verified: int
     applicable: int
     blocking: tuple[str, ...] = Field(description="The requirements that fail the gate.")
@@ -140,13 +143,15 @@ class RequirementEntry(_Model):
     follows_from: tuple[str, ...] = Field(description="Violated requirements that can explain it, lowest layer first.")
     unobserved: bool = Field(default=False, description="Inconclusive because an API request or exec failed.")
     bug: bool = Field(default=False, description="Inconclusive because of a bug; see `run.bugs`.")
+    ended: bool = Field(default=True, description="The check that decided the verdict ran to its end, or was skipped.")
+    outages: tuple[InOutage, ...] = Field(default=(), description="The outages that the findings are about.")
     tests: tuple[CheckEntry, ...]
     evidence: tuple[EvidenceRecord, ...]
 
     @property
     def unfinished(self) -> bool:
         """Whether it is inconclusive because the run ended before its checks did."""
-        return self.verdict is Outcome.INCONCLUSIVE and not self.repeat
+        return self.verdict is Outcome.INCONCLUSIVE and not self.ended
 
 
 class RootCauseEntry(_Model):
@@ -239,7 +244,7 @@ class Compliance(_Model):
     @property
     def has_results(self) -> bool:
         """Whether any check ended. None does after a failed setup or an empty selection."""
-        return any(row.repeat for row in self.requirements)
+        return any(row.ended for row in self.requirements)
 
     @property
     def consequences(self) -> list[RequirementEntry]:

@@ -46,10 +46,10 @@ def format_summary(
         markup: adds ANSI styles to a text, given as keyword arguments such as ``red=True``.
     """
     result = compliance.gate.result
-    replay, _, counts = compliance.summary.partition(f"{result}: ")
+    replay = compliance.run.replay_label and f"{compliance.run.replay_label}."
     origin, headline = (
         textwrap.wrap(escape_controls(text), width, max_lines=2, break_on_hyphens=False)
-        for text in (replay, f"{result}: {counts}")
+        for text in (replay, f"{result}: {compliance.gate.coverage}")
     )
     fields = [
         _Field("Gate", [_gate_note(compliance)]),

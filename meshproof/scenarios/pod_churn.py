@@ -28,6 +28,7 @@ from meshproof.model.facts import Addressing, Gap
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import BgpTopology, Cni
+from meshproof.model.subjects import NodeRef, RegionRef, Subject, locate
 from meshproof.polling import poll
 from meshproof.probes.observers.calico.routing import unsynchronized_peers
 from meshproof.probes.observers.cilium.api import cilium_pods
@@ -191,9 +192,11 @@ class PodChurn:
             layer: the layer of that cause, if it differs from the requirement's.
             since: the time of the change (s, monotonic); now by default.
         """
-        names = tuple(observer.identity for observer in observers)
+        names = tuple(map(_refer_to, observers))
         at = time.monotonic() if since is None else since
-        self._changes.append(ExpectedChange(subject, at, appears, float("inf"), names, budget, cause, layer))
+        self._changes.append(
+            ExpectedChange(self._located(subject), at, appears, float("inf"), names, budget, cause, layer)
+        )
         streaks = dict.fromkeys(observers, 0)
 
         def all_converged() -> bool:
@@ -230,8 +233,10 @@ class PodChurn:
         """Record each invariant as a change with a zero budget; return (subject, observer, condition) tuples."""
         at = time.monotonic()
         for subject, observers, _ in invariants:
-            names = tuple(observer.identity for observer in observers)
-            self._changes.append(ExpectedChange(subject, at, True, float("inf"), names, timedelta(0), cause))
+            names = tuple(map(_refer_to, observers))
+            self._changes.append(
+                ExpectedChange(self._located(subject), at, True, float("inf"), names, timedelta(0), cause)
+            )
         return [
             (subject, observer, condition) for subject, observers, condition in invariants for observer in observers
         ]
@@ -280,6 +285,10 @@ class PodChurn:
         if failure:
             self.record_gap(region, what, failure)
         return not failure
+
+    def _located(self, subject: str) -> str:
+        """A subject without a place can be in any region. Its findings must not concern only the observers."""
+        return subject if locate(subject).places else Subject(subject, *map(RegionRef, self._clusters.regions))
 
     def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition) -> bool:
         """Return whether the condition holds at any observer, without recording samples."""
@@ -391,6 +400,10 @@ def format_timeline(lines: Sequence[TimelineEntry]) -> str:
         remark = f"LATE; {line.remark}" if late else line.remark
         rows.append(f"| {line.at:g} | {line.event} | {line.observer} | {after} | {budget} | {remark} |")
     return "\n".join(rows) + "\n"
+
+
+def _refer_to(pod: ProbePod) -> Subject:
+    return Subject(pod.identity, NodeRef(pod.region, pod.node))
 
 
 def _probe(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, tuple[str, str]]:

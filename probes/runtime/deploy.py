@@ -424,7 +424,7 @@ def start_when_ready(
                 else pod_state(resource)
             )
             # Older kubelets omit the cause of a back-off, so keep the pull error that preceded it.
-            if "ImagePullBackOff" not in state.text or "ErrImagePull" not in states[name].text:
+            if "ImagePullBackOff" not in state.waiting or "ErrImagePull" not in states[name].waiting:
                 states[name] = state
             if state.address is not None:
                 pod = replace(waiting.pop(name), address=state.address, ipv6_address=ipv6_of(resource))
@@ -466,6 +466,8 @@ class PodState:
     text: str
     final: bool = False
     address: IPv4Address | None = None
+    waiting: tuple[str, ...] = ()
+    """The kubelet's `reason` for each container that waits."""
 
 
 def pod_state(resource: KubeObject) -> PodState:
@@ -494,7 +496,8 @@ def pod_state(resource: KubeObject) -> PodState:
         if status.get("reason", "").startswith("OutOf"):  # the kubelet's admission: OutOfcpu, OutOfpods, ...
             reason = f"{status.get('message')}; reduce probes.resources, or set regions[].exclude_nodes"
         return PodState(f"the pod terminated ({phase}): {reason}", final=True)
-    return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""))
+    waiting = tuple((each.get("state") or {}).get("waiting", {}).get("reason", "") for each in containers)
+    return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""), waiting=waiting)
 
 
 def is_ready(resource: KubeObject) -> bool:

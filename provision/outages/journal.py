@@ -2,7 +2,7 @@
 
 Each environment has one JSON file (mode 0600): in its state directory, or under `outages/` if it is attached.
 
-A rollback is a rollback action: a frozen dataclass with JSON-compatible fields, which must not contain secrets.
+A rollback undoes one step of an outage. It is a frozen dataclass with JSON-compatible fields and no secrets.
 """
 
 import hashlib

@@ -50,7 +50,11 @@ class JournaledOutages:
         return frozenset(self._planners)
 
     def begin(self, request: OutageRequest) -> tuple[PodTermination, ...]:
-        """Journal and inject the outage."""
+        """Journal and inject the outage.
+
+        Raises:
+            OutageError: the mode or a region is unknown, or the outage is refused or fails. It is then rolled back.
+        """
         if request.mode not in self._planners:
             raise OutageError(
                 f"outage mode {request.mode.value} is not available",

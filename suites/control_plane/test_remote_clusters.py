@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from datetime import timedelta
 
-from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, not_tested, requirement
+from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, Subject, not_tested, requirement
 from meshproof.analysis.cni_state import (
     CANNOT_RECONNECT,
     NEEDS_CONTROLLER,
@@ -361,7 +361,7 @@ def delete_backend(
     churn: PodChurn, service: GlobalServiceScenario, pod: ProbePod, observers: Sequence[ProbePod], budget: timedelta
 ) -> None:
     """Delete a region's only backend, then wait until remote nodes remove it and connections stop failing."""
-    subject = f"backend {pod.address} of the global test Service in {pod.region}"
+    subject = Subject(f"backend {pod.address} of the global test Service in {pod.region}", RegionRef(pod.region))
     has_backend, fails = service.has_backend(pod), service.loses_connections(pod)
     if not churn.check_baseline(pod.region, observers, has_backend, what=subject, within=budget):
         return

@@ -44,10 +44,12 @@ def test_no_range_is_under_replicated(database: Database) -> Verdict:
     violations: list[Finding] = []
     gaps = gap_findings(database.gaps, "counts")
     regions = {node.name: node.region for node in database.nodes}
+
+    def node_ref(name: str) -> str:
+        return (RegionRef(regions[name]) if regions.get(name) else "database") + f": node {name}"
+
     for metrics in database.counts:
-        subject = (
-            RegionRef(region) if (region := regions.get(metrics.node)) else "database"
-        ) + f": node {metrics.node}"
+        subject = node_ref(metrics.node)
         if metrics.unavailable:
             cause = "a majority of their voters is on dead nodes"
             violations.append(Finding(subject, "no range unavailable", pluralize(metrics.unavailable, "range"), cause))
@@ -60,7 +62,7 @@ def test_no_range_is_under_replicated(database: Database) -> Verdict:
             gaps.append(Finding(subject, "range metrics", "range metrics not reported"))
     unreported = {node.name for node in database.nodes if node.live} - {metrics.node for metrics in database.counts}
     if not gaps:
-        gaps += [Finding(f"node {name}", "range metrics", "range metrics not collected") for name in sorted(unreported)]
+        gaps += [Finding(node_ref(name), "range metrics", "range metrics not collected") for name in sorted(unreported)]
     return conclude(
         expected=expected,
         examined=len(database.counts),

@@ -12,6 +12,7 @@ from meshproof import (
     PathRef,
     Plan,
     RegionRef,
+    Subject,
     Verdict,
     conclude,
     gap_findings,
@@ -247,7 +248,7 @@ def start_pod(churn: PodChurn, region: str, budget: timedelta) -> None:
     observers = churn.remote_observers(outside=region)
     if churn.check_baseline(region, observers, churn.reachable(control), what=f"the pod {control.address}"):
         pod = churn.start(region, control.node)
-        subject = f"new pod {pod.address} on {control.node}"
+        subject = Subject(f"new pod {pod.address} on {control.node}", RegionRef(pod.region))
         churn.await_convergence(subject, observers, churn.reachable(pod), appears=True, budget=budget)
 
 
@@ -270,7 +271,7 @@ def test_pod_ip_is_released_and_reused(plan: Plan, churn: PodChurn, evidence: Ev
 def reuse_pod_ip(churn: PodChurn, region: str, node: str, observers: Sequence[ProbePod], budget: timedelta) -> None:
     """Create and delete a pod, then request its IP for a new pod, monitoring reachability at each step."""
     first = churn.start(region, node)
-    subject = f"first pod at {first.address}"
+    subject = Subject(f"first pod at {first.address}", RegionRef(first.region))
     churn.await_convergence(subject, observers, churn.reachable(first), appears=True, budget=budget)
     churn.stop(first)
     cause = "a stale interface or route remains, or the IP was reassigned"
@@ -279,7 +280,7 @@ def reuse_pod_ip(churn: PodChurn, region: str, node: str, observers: Sequence[Pr
         second = churn.start(region, node, address=first.address)
         if second.address == first.address:
             cause = "the IP is still routed to the deleted pod's interface"
-            subject = f"second pod at {second.address}"
+            subject = Subject(f"second pod at {second.address}", RegionRef(second.region))
             churn.await_convergence(
                 subject, observers, churn.reachable(second), appears=True, budget=budget, cause=cause
             )

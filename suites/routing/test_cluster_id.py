@@ -26,12 +26,12 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
     identities = [identity for identity in configuration.identities if identity.region in planned]
     observed = {identity.region for identity in identities}
     violations: list[Finding] = []
-    clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
+    clusters_by_id: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
     for identity in identities:
         name = identity.region
         expected, actual = _planned_identity(plan, planned[name]), _observed_identity(identity)
         for kind, value in actual.items():
-            clusters_by_id[f"{kind} {value}"].add(name)
+            clusters_by_id[kind, str(value)].add(name)
         violations += [
             Finding(
                 ClusterRef(name),
@@ -56,13 +56,13 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
         Finding(
             format_list(map(RegionRef, sorted(clusters))),
             "distinct identifiers",
-            f"share {identity}",
+            f"share {kind} {shared}",
             "AS path loop detection drops the routes of the other cluster"
-            if identity.startswith(AS)
+            if kind == AS
             else "each cluster treats the other's nodes and security identities as local",
         )
-        for identity, clusters in sorted(clusters_by_id.items())
-        if len(clusters) > 1 and any(identity != f"{AS} {planned[name].as_number}" for name in clusters)
+        for (kind, shared), clusters in sorted(clusters_by_id.items())
+        if len(clusters) > 1 and (kind != AS or any(shared != str(planned[name].as_number) for name in clusters))
     ]
     return conclude(
         expected="every cluster has its planned identifiers: "

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof import Plan, Verdict, not_applicable, requirement
+from meshproof import Plan, RegionRef, Subject, Verdict, not_applicable, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import is_reflector, remote_blocks
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
@@ -140,7 +140,7 @@ def drain_and_uncordon(
 ) -> None:
     """Cordon a node, evict a pod and schedule a replacement; then uncordon the node and schedule a pod on it."""
     evicted = churn.start(region, node)
-    subject = f"pod {evicted.address} on {node}"
+    subject = Subject(f"pod {evicted.address} on {node}", RegionRef(evicted.region))
     churn.await_convergence(subject, observers, churn.reachable(evicted), appears=True, budget=budget)
     with drain.cordoned(region, node):
         churn.stop(evicted, evicted=True)
@@ -151,10 +151,10 @@ def drain_and_uncordon(
         replacement = drain.schedule(region)
         if replacement.node == node:
             churn.record_gap(region, f"{node}, drained", "the scheduler placed a pod on the cordoned node")
-        subject = f"replacement pod {replacement.address} on {replacement.node}"
+        subject = Subject(f"replacement pod {replacement.address} on {replacement.node}", RegionRef(replacement.region))
         churn.await_convergence(subject, observers, churn.reachable(replacement), appears=True, budget=budget)
     new_pod = drain.schedule(region, node)
-    subject = f"pod {new_pod.address} on {node} after uncordon"
+    subject = Subject(f"pod {new_pod.address} on {node} after uncordon", RegionRef(new_pod.region))
     churn.await_convergence(subject, observers, churn.reachable(new_pod), appears=True, budget=budget)
 
 

@@ -389,6 +389,7 @@ class DeadRule:
         rule: its path, such as "gnp/name/ingress/0"; unique within `cluster`.
         reason: a linter rule id (docs/guides/policy-lint.md).
         by: the rules that take precedence, for "shadowed" and "covered-by-deny".
+        conflict: why a selector of a rule is unsatisfiable, without naming the selector.
     """
 
     rule: str
@@ -396,6 +397,7 @@ class DeadRule:
     by: str = ""
     explanation: str = ""
     cluster: str = ""
+    conflict: str = ""
 
 
 def format_field_path(path: FieldPath) -> str:

@@ -144,7 +144,9 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
                 relevant = [sample for sample in window if sample.present is None] or window
                 reason = relevant[-1].detail if relevant else ""
                 gaps.append(
-                    Finding(f"{observer}: {change.subject}", "to be observed", reason or "not observed for long enough")
+                    Finding(
+                        observer + ": " + change.subject, "to be observed", reason or "not observed for long enough"
+                    )
                 )
                 continue
             examined += 1
@@ -153,7 +155,7 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
         deadline = f"{'present' if change.appears else 'absent'} within {change.budget.total_seconds():g} s"
         violations += [
             Finding(
-                f"{change.subject} at {format_list(sorted(names))}",
+                change.subject + " at " + format_list(sorted(names)),
                 "no interruption" if change.is_invariant else deadline,
                 observed,
                 change.cause,

@@ -216,7 +216,9 @@ def history_findings(
         for anomaly in check_history(outage.operations, _finals_of(outage, outages)):
             if only is not None and anomaly.kind not in only:
                 continue
-            finding = Finding(outage.about(anomaly.kind.value), "no anomaly", _describe_anomaly(outage, anomaly))
+            finding = Finding(
+                outage.about(anomaly=anomaly.kind.value), "no anomaly", _describe_anomaly(outage, anomaly)
+            )
             (gaps if anomaly.kind is AnomalyKind.UNDECIDED else violations).append(finding)
     return violations, gaps
 

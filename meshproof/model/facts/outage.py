@@ -7,7 +7,7 @@ from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.operation import Operation
 from meshproof.model.facts.workloads import DatabasePod
 from meshproof.model.fleet import OutageMode
-from meshproof.model.subjects import RegionRef, Subject
+from meshproof.model.subjects import InOutage, RegionRef, Subject
 
 
 class Milestone(str, Enum):
@@ -199,9 +199,10 @@ class Outage(FactFamily):
     ranges: tuple[RangeSample, ...] = ()
     canaries: tuple[Operation, ...] = ()
 
-    def about(self, detail: str = "") -> Subject:
-        """Return the subject "NAME" or "NAME: DETAIL" for a finding. It also refers to the regions of the outage."""
-        return Subject(f"{self.name}: {detail}" if detail else self.name, detail, *map(RegionRef, self.regions))
+    def about(self, detail: str = "", *, anomaly: str = "") -> Subject:
+        """Return the subject "NAME", "NAME: DETAIL" or "NAME: ANOMALY", which refers to the outage and its regions."""
+        text = ": ".join(filter(None, (self.name, detail, anomaly)))
+        return Subject(text, detail, InOutage(self.name, anomaly), *map(RegionRef, self.regions))
 
     def at(self, milestone: Milestone) -> float | None:
         """Return the time of a milestone, or None if it was not reached."""

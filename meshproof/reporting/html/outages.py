@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from meshproof.analysis.history.anomaly import AnomalyKind
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
+from meshproof.model.subjects import InOutage
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html.matrices import Cell
 from meshproof.reporting.loader import FinishedRun
@@ -73,7 +74,7 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
 def _verdicts_about(compliance: Compliance, outage: OutageEntry, ids: Collection[str]) -> set[Outcome]:
     """Return the verdicts of those requirements that have a finding about the outage."""
     rows = (row for row in compliance.requirements if row.id in ids)
-    return {row.verdict for row in rows if any(each.partition(": ")[0] == outage.name for each in row.objects)}
+    return {row.verdict for row in rows if any(each.name == outage.name for each in row.outages)}
 
 
 def _rejoin(run: FinishedRun, outage: OutageEntry) -> Cell:
@@ -102,7 +103,7 @@ def _rto(outage: OutageEntry) -> Cell | None:
 def _rpo(compliance: Compliance, outage: OutageEntry) -> Cell:
     """Claim RPO 0 only if the durability requirement is met and this outage is among its evidence."""
     for row in (row for row in compliance.requirements if row.id == DURABILITY):
-        if f"{outage.name}: {AnomalyKind.LOST_WRITE.value}" in row.objects:
+        if InOutage(outage.name, AnomalyKind.LOST_WRITE.value) in row.outages:
             return Cell("failed", "writes lost")
         if row.verdict is Outcome.MET and any(record.path in outage.files for record in row.evidence):
             return Cell("ok", "0", "no acknowledged write lost")

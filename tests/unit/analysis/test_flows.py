@@ -45,7 +45,8 @@ class Network(Clusters):
         self.answer, self.route = lambda source, target, port: OPEN, "via 10.0.0.1 dev tunl0"
         self.rtts, self.records, self.policies, self.unread = iter(()), {}, [], ()
         self.regions_count, self.access, self.hosts, self.created, self.deleted = 3, True, True, [], []
-        self.edit, self.detail = lambda region, pods, service: None, ""
+        self.edit = lambda region, pods, service: None
+        self.icmp = None
         monkeypatch.setattr(observer.sending, "probe_flows", self.send)
         monkeypatch.setattr(observer.sending, "quick_probe", self.send)
         monkeypatch.setattr(observer.sending, "await_flows", lambda *_, within: None)
@@ -138,7 +139,6 @@ class Network(Clusters):
                 PROTOCOLS[spec.kind],
                 spec.port,
                 outcome,
-                detail=self.detail,
                 icmp=self.icmp,
                 rtt=rtt,
             )

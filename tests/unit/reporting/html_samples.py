@@ -9,6 +9,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GateScope
+from meshproof.model.subjects import locate
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.compliance import Report, build_compliance
@@ -40,7 +41,20 @@ def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
         write_facts(facts_file(run.facts, family), value)
     ids = [each.id for each in catalogue.requirements]
     checks = [
-        CheckResult(name, name, "call", Outcome.VIOLATED, text, 0, text, text, (text,), remedy=text, subjects=(text,))
+        CheckResult(
+            name,
+            name,
+            "call",
+            Outcome.VIOLATED,
+            text,
+            0,
+            text,
+            text,
+            (text,),
+            remedy=text,
+            subjects=(text,),
+            locations=(locate(text),),
+        )
         if (text := (violated or {}).get(name))
         else CheckResult(name, name, "call", Outcome.MET, "fine", 0, evidence=evidence)
         for name in (() if problem else ids)

@@ -7,8 +7,9 @@ import pytest
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.plan import GateScope
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
+from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults, aggregate_results
 from meshproof.reporting.gate import Gate
+from meshproof.storage.selection import SelectedCheck
 
 TWO_REGIONS = "DB-SURV-006"
 
@@ -40,3 +41,13 @@ def test_passes_without_the_optional_outages_and_says_so():
 )
 def test_any_other_undecided_requirement_is_incomplete(requirement, outcome, reason):
     assert headline(requirement, outcome, reason).startswith("INCOMPLETE: 1 of 2 requirements met")
+
+
+def test_the_reason_with_the_most_prerequisites_is_reported():
+    checks = [
+        CheckResult("one", TWO_REGIONS, "setup", Outcome.NOT_TESTED, "needs a key with a long name", 0.0),
+        CheckResult("two", TWO_REGIONS, "setup", Outcome.NOT_TESTED, "needs x and y", 0.0, prerequisites=2),
+    ]
+    selected = [SelectedCheck(check.nodeid, TWO_REGIONS, True) for check in checks]
+    results = aggregate_results(load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False)
+    assert results.row(TWO_REGIONS).reason == "needs x and y"

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from meshproof.model.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
+from meshproof.model.subjects import InOutage
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html import outages
 from meshproof.reporting.html.matrices import MAX_ROWS, Cell, build_links, build_matrices
@@ -100,7 +101,7 @@ def test_worst_policy_row_is_first(changes, status, text):
 def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
     record = outage(downtime={B: UNTIL_HEALED})
     monkeypatch.setattr(outages, "MAX_EMBEDDED_BYTES", 100)
-    (row,) = outages.outage_rows(finished_run(tmp_path, {"DB-SURV-005": f"{record.name}: {anomaly}"}, outage=record))
+    (row,) = outages.outage_rows(finished_run(tmp_path, {"DB-SURV-005": record.about(anomaly=anomaly)}, outage=record))
     assert (row.rto.status, row.rto.text[0], row.rpo.text, row.timeline) == ("failed", "≥", rpo, "")
 
 
@@ -108,8 +109,8 @@ def test_outage_figures_agree_with_the_verdicts(tmp_path):
     record = outage()
     run = finished_run(tmp_path, outage=record)
 
-    def marks(requirement, verdict, subject, **measured):
-        update = {"verdict": verdict, "objects": (subject,)}
+    def marks(requirement, verdict, name, **measured):
+        update = {"verdict": verdict, "outages": (InOutage(name),)}
         rows = [x.model_copy(update=update) if x.id == requirement else x for x in run.compliance.requirements]
         entries = [each.model_copy(update=measured) for each in run.compliance.outages]
         changed = replace(run, compliance=run.compliance.model_copy(update={"requirements": rows, "outages": entries}))
@@ -118,7 +119,7 @@ def test_outage_figures_agree_with_the_verdicts(tmp_path):
 
     assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, record.name) == ("unknown", "neutral", "neutral")
     assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, "another-outage") == ("unknown", "ok", "neutral")
-    assert marks("DB-SURV-001", Outcome.VIOLATED, f"{record.name}: canary") == ("failed", "neutral", "neutral")
+    assert marks("DB-SURV-001", Outcome.VIOLATED, record.name) == ("failed", "neutral", "neutral")
     assert marks("DB-SURV-004", Outcome.INCONCLUSIVE, record.name, rejoined_s=None) == ("ok", "ok", "unknown")
     for seconds in (None, 9999):
         assert marks("DB-SURV-004", Outcome.VIOLATED, record.name, rejoined_s=seconds) == ("ok", "ok", "failed")

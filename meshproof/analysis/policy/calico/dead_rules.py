@@ -182,9 +182,9 @@ def _contradiction(rule: CalicoRule) -> DeadRule | None:
     for entity, name in ((rule.source, "source"), (rule.destination, "destination")):
         selector = entity.selector.included
         if selector is not None:
-            if reason := _unsatisfiable_reason(selector):
-                reason = f"the {name} selector is unsatisfiable: {reason}"
-                return DeadRule(rule.name, "unsatisfiable-selector", explanation=reason)
+            if conflict := _unsatisfiable_reason(selector):
+                reason = f"the {name} selector is unsatisfiable: {conflict}"
+                return DeadRule(rule.name, "unsatisfiable-selector", explanation=reason, conflict=conflict)
             if satisfiable_by_objects(selector) is False:
                 reason = (
                     f"the {name} selector {_IMPLICIT_LABEL_CONFLICT}; only a manually labelled resource could match"

@@ -22,6 +22,7 @@ class LintFinding:
         object: kind and name of the object.
         location: location in the object, such as "ingress rule 1"; "" for the entire object.
         detail: further explanation, in complete sentences.
+        rule: the section and 1-based number of a rule that can never match.
     """
 
     check: str
@@ -33,6 +34,7 @@ class LintFinding:
     location: str = ""
     detail: str = ""
     remedy: str = ""
+    rule: tuple[str, int] | None = None
 
 
 CHECKS: Mapping[str, tuple[LintLevel, str]] = {

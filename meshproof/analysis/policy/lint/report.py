@@ -141,7 +141,7 @@ def _format_group(findings: list[LintFinding], palette: Palette) -> Iterator[str
 
 def _sentences(finding: LintFinding, rules: str) -> list[str]:
     """Return the headline followed by the detail sentences."""
-    if finding.check in _DEAD and " rule " in finding.location:
+    if finding.check in _DEAD and finding.rule:
         headline, details = f"{rules} can never match", [finding.message, finding.detail, finding.remedy]
     else:
         headline, details = _capitalize(finding.message), [finding.detail, finding.remedy]
@@ -150,8 +150,7 @@ def _sentences(finding: LintFinding, rules: str) -> list[str]:
 
 def _format_rules(findings: list[LintFinding]) -> str:
     """Format rule locations as "Four rules (ingress 1 and 2, egress 1 and 2)"."""
-    places = (finding.location.partition(" rule ") for finding in findings)
-    by_section = grouped((section, number) for section, _, number in places)
+    by_section = grouped(finding.rule for finding in findings if finding.rule)
     if len(findings) == 1:
         return _capitalize(findings[0].location)
     locations = ", ".join(f"{section} {format_list(numbers, limit=8)}" for section, numbers in by_section.items())

@@ -246,8 +246,8 @@ def _dead_rule_finding(
     for part in path:
         rule = rule[part]
     remedy = suggest_selector(rule or {}, policy.namespace) if dead.reason == "unsatisfiable-selector" else ""
-    # Drop the prefix so that source and destination findings with the same cause are grouped.
-    message = dead.explanation.rpartition(" selector is unsatisfiable: ")[2]
+    # Only the conflict, so that source and destination findings with the same cause are grouped.
+    message = dead.conflict or dead.explanation
 
     def format_rule(rule: re.Match[str]) -> str:
         """Format a rule path with a 1-based index, naming the policy if it is a different one."""
@@ -255,7 +255,7 @@ def _dead_rule_finding(
         return f"{rule['section']} rule {int(rule['number']) + 1}{owner}"
 
     result = _to_finding(manifest, FieldIssue(path, _RULE_PATH.sub(format_rule, message), remedy, dead.reason))
-    return replace(result, location=f"{path[-2]} rule {path[-1] + 1}")
+    return replace(result, location=f"{path[-2]} rule {path[-1] + 1}", rule=(str(path[-2]), path[-1] + 1))
 
 
 def _field_path(suffix: str, document: Mapping[str, Any]) -> FieldPath:
