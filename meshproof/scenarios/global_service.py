@@ -9,6 +9,7 @@ from meshproof.probes.observers.control_plane.global_service import (
     create_global_service,
     delete_global_service,
 )
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -49,7 +50,7 @@ class GlobalServiceScenario:
         backends = (*self._churn.probe_pods(on_host=False, outside=pod.region), pod)
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-            operation = {"op": "probe", "batches": [self._service.connections(observer, backends)]}
+            operation = ops.probe(batches=[self._service.connections(observer, backends)])
             (batch,) = run_operation(cluster, observer, operation)["batches"]
             lost = connection_errors(batch)
             return bool(lost), f"{len(lost)} of {batch['count']}: {lost[0]}" if lost else ""

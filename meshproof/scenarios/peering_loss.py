@@ -10,6 +10,8 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome
 from meshproof.model.fleet import VantageKind, VantagePoint
 from meshproof.polling import poll
+from meshproof.probes.messages import BatchSpec
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -100,9 +102,9 @@ class PeeringOutage:
         """Ping between all regions concurrently; return (source region, target region, outcome, detail)."""
 
         def ping(cluster: Cluster, source: ProbePod) -> list[tuple[ProbeOutcome, str]]:
-            targets = [[str(target.address), 0, target.identity] for target in others(source)]
-            batch = {"kind": "icmp", "targets": targets, "timeout": PING_TIMEOUT_S, "tries": TRIES}
-            (result,) = run_operation(cluster, source, {"op": "probe", "batches": [batch]})["batches"]
+            targets = [(str(target.address), 0, target.identity) for target in others(source)]
+            batch = BatchSpec(kind="icmp", targets=targets, timeout=PING_TIMEOUT_S, tries=TRIES)
+            (result,) = run_operation(cluster, source, ops.probe(batches=[batch]))["batches"]
             outcomes = zip(column(result, "outcome"), column(result, "detail"), strict=True)
             return [(ProbeOutcome(outcome), detail or "") for outcome, detail in outcomes]
 

@@ -30,13 +30,14 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import BgpTopology, Cni
 from meshproof.model.subjects import NodeRef, RegionRef, Subject, locate
 from meshproof.polling import poll
+from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.calico.routing import unsynchronized_peers
 from meshproof.probes.observers.cilium.api import cilium_pods
 from meshproof.probes.observers.cilium.federation import unsynced_clusters
 from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
 from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.routing.kernel import routed_prefixes
-from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime import deploy, ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_node_pods
@@ -410,10 +411,10 @@ def _probe(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, 
     """Return {"ping" | "TCP": (outcome, detail)}. Raises ProbeError if the observer's control probe fails."""
     address, port, identity = target.control
     batches = [
-        {"kind": "icmp", "targets": [[address, 0, identity]], "timeout": PROBE_TIMEOUT_S, "tries": 2},
-        {"kind": "tcp", "targets": [[address, port, identity]], "timeout": PROBE_TIMEOUT_S, "tries": 1},
+        BatchSpec(kind="icmp", targets=[(address, 0, identity)], timeout=PROBE_TIMEOUT_S, tries=2),
+        BatchSpec(kind="tcp", targets=[(address, port, identity)], timeout=PROBE_TIMEOUT_S, tries=1),
     ]
-    operation = {"op": "probe", "batches": batches}
+    operation = ops.probe(batches=batches)
     response = run_operation(cluster, observer, operation, within=timedelta(seconds=4 * PROBE_TIMEOUT_S))
     results = zip(("ping", "TCP"), response["batches"], strict=True)
     return {kind: (column(batch, "outcome")[0], column(batch, "detail")[0] or "") for kind, batch in results}

@@ -2,7 +2,7 @@ r"""The probe agent: a program that is sent to a pod over exec, runs network pro
 
 It needs Python 3.8 or later on Linux, uses only the standard library and writes no files. CAP_NET_RAW is needed for
 captures, raw packets, and ICMP outside `ping_group_range`. runtime/agent_bundle.py sends the modules, which
-import each other as `from MODULE import NAME`, and use `typing` only in annotations.
+import each other as `from MODULE import NAME`, and use `typing` and `messages` only in annotations.
 
 Request, on stdin after a line with its length (exec before v5 cannot close stdin):
 
@@ -18,5 +18,6 @@ Response, on stdout after `\x1eRESULT <length> `:
 
 Operations run in order; one that fails yields {"error": text} and does not stop the others. `control` is the pod's own
 listener, which is probed before and after them as a positive control. `run.OPERATIONS` maps each name to the function
-that documents its keys. Durations are in seconds; a `deadline` parameter is a value of `time.monotonic`.
+that documents its keys, and `probes.messages` has their types. Durations are in seconds;
+a `deadline` parameter is a value of `time.monotonic`.
 """

@@ -6,14 +6,14 @@ import errno
 import socket
 import struct
 import time
-from typing import Any
 
-from meshproof.probes.agent.outcomes import DROPPED
+from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE
 from meshproof.probes.agent.postgres import PG_TLS_REQUEST, log_in
 from meshproof.probes.agent.tls import connect_target, receive_within, start_tls
+from meshproof.probes.messages import AuthenticateRequest, Handshake, HandshakesResult, HandshakeTarget
 
 
-def authenticate(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def authenticate(operation: AuthenticateRequest, deadline: float) -> HandshakesResult:
     """Run `attempt_login` for each of `targets`, with `timeout`; return {"targets": [result, ...]}.
 
     Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
@@ -21,7 +21,7 @@ def authenticate(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """
     import threading  # slow to import and rarely needed
 
-    results: list[dict[str, Any]] = [{} for _ in operation["targets"]]
+    results: list[Handshake] = [{"outcome": INCONCLUSIVE} for _ in operation["targets"]]
     by_port: dict[tuple[str, int], list[int]] = {}
     for index, target in enumerate(operation["targets"]):
         by_port.setdefault((target["address"], target["port"]), []).append(index)
@@ -46,7 +46,7 @@ def authenticate(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     return {"targets": results}
 
 
-def attempt_login(target: dict[str, Any], timeout: float, deadline: float) -> dict[str, Any]:
+def attempt_login(target: HandshakeTarget, timeout: float, deadline: float) -> Handshake:
     """Connect, negotiate TLS, then log in or send a request.
 
     The target has the keys of `handshake` and optionally `upgrade` (send PostgreSQL's SSLRequest first), `ca` (PEM;
@@ -92,7 +92,7 @@ def attempt_login(target: dict[str, Any], timeout: float, deadline: float) -> di
     except EOFError:
         result["closed"] = True
     except socket.timeout:
-        result.update(stalled=True, closed=False, detail="timed out")
+        result.update({"stalled": True, "closed": False, "detail": "timed out"})
     except OSError as error:
         result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
         result["detail"] = str(error)

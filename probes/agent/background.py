@@ -10,12 +10,13 @@ import time
 from typing import Any
 
 from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
+from meshproof.probes.messages import DaemonRequest, DaemonSpec, DaemonState
 
 
 class Daemon:
     """An epoll loop that is addressed by `name` over a control socket and exits after `lifetime` seconds."""
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: DaemonSpec) -> None:
         self.deadline = time.monotonic() + spec["lifetime"]
         self.poll = select.epoll()
         self.handlers: dict[int, Any] = {}
@@ -74,7 +75,7 @@ class Daemon:
         if command == b"stop":
             self.running = False
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> DaemonState:
         """Return the data collected so far."""
         raise NotImplementedError
 
@@ -84,7 +85,7 @@ def control_address(name: str) -> str:
     return "\0meshproof/" + name
 
 
-def query_daemon(name: str, command: bytes, deadline: float, minimum: float = CONTROL_TIMEOUT) -> dict[str, Any]:
+def query_daemon(name: str, command: bytes, deadline: float, minimum: float = CONTROL_TIMEOUT) -> Any:
     """Send a command to a daemon and return its state.
 
     Raises:
@@ -98,17 +99,17 @@ def query_daemon(name: str, command: bytes, deadline: float, minimum: float = CO
         while True:
             data = sock.recv(BUFFER)
             if not data:
-                state: dict[str, Any] = json.loads(response)
-                return state
+                return json.loads(response)
             response += data
 
 
-def check(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def check(operation: DaemonRequest, deadline: float) -> DaemonState:
     """End the measurement of the daemon `name`, and return its state. A repeated request gets the same results."""
-    return query_daemon(operation["name"], b"check", deadline)
+    state: DaemonState = query_daemon(operation["name"], b"check", deadline)
+    return state
 
 
-def start_daemon(daemon_class: type[Daemon], operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def start_daemon(daemon_class: type[Daemon], operation: DaemonSpec, deadline: float) -> Any:
     """Start a daemon unless one of that name is running; return its state and whether it was `started`."""
     try:
         return dict(query_daemon(operation["name"], b"counters", deadline), started=False)
@@ -127,9 +128,9 @@ def start_daemon(daemon_class: type[Daemon], operation: dict[str, Any], deadline
     if not report:
         raise OSError("the daemon exited during startup")
     state: dict[str, Any] = json.loads(report)
-    if "error" not in state:
-        state["started"] = True
-    return state
+    if "error" in state:
+        raise OSError(state["error"])
+    return dict(state, started=True)
 
 
 def daemonize(keep_fd: int) -> None:
@@ -145,15 +146,15 @@ def daemonize(keep_fd: int) -> None:
     os.chdir("/")
 
 
-def run_daemon(daemon_class: type[Daemon], operation: dict[str, Any], pipe_fd: int) -> None:
+def run_daemon(daemon_class: type[Daemon], operation: DaemonSpec, pipe_fd: int) -> None:
     """Write the initial state or an error to the pipe, then serve. Never returns."""
     status = 1
     try:
         try:
             daemon = daemon_class(operation)
-            state = daemon.state()
+            state = dict(daemon.state())
         except OSError as error:
-            state = {"error": "%s: %s" % (operation["op"], error)}
+            state = {"error": str(error)}
         os.write(pipe_fd, json.dumps(state).encode())
         os.close(pipe_fd)
         if "error" not in state:

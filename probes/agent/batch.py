@@ -5,20 +5,23 @@ from __future__ import annotations
 import select
 import socket
 import time
-from typing import Any
+from typing import Any, Sequence
 
 from meshproof.probes.agent.outcomes import INCONCLUSIVE, OPEN
 from meshproof.probes.agent.scheduling import SCHEDULING_TICK, SchedulingDelay
+from meshproof.probes.messages import BatchResult, BatchSpec, Column
+
+DEFAULT_TIMEOUT = 3.0  # seconds
 
 
 class Batch:
     """Probes of one kind, as `probing.probe` specifies them. Subclasses call `finish` for each."""
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: BatchSpec) -> None:
         self.kind: str = spec["kind"]
-        self.targets: list[Any] = spec["targets"]
+        self.targets: Sequence[Any] = spec["targets"]
         self.window: int = spec.get("window", 256)
-        self.timeout: float = spec.get("timeout", 3.0)
+        self.timeout: float = spec.get("timeout", DEFAULT_TIMEOUT)
         self.tries: int = spec.get("tries", 1)
         self.max_failures: int = spec.get("max_failures", 0)
         self.source: str = spec.get("source") or ""
@@ -78,9 +81,9 @@ class Batch:
         """Close all sockets."""
         raise NotImplementedError
 
-    def result(self) -> dict[str, Any]:
+    def result(self) -> BatchResult:
         """Return the RTTs in microseconds and the dictionary-encoded columns."""
-        columns = dict(self.columns, outcome=self.outcome)
+        columns: dict[str, list[Any]] = {**self.columns, "outcome": self.outcome}
         return {
             "kind": self.kind,
             "count": len(self.targets),
@@ -89,7 +92,7 @@ class Batch:
         }
 
 
-def encode_column(values: list[Any]) -> dict[str, Any]:
+def encode_column(values: list[Any]) -> Column:
     """Dictionary-encode a column: its distinct `values`, and an `index` per row unless there is only one value."""
     positions: dict[Any, int] = {}
     index = [positions.setdefault(value, len(positions)) for value in values]

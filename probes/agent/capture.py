@@ -5,12 +5,13 @@ from __future__ import annotations
 import socket
 import struct
 import time
-from typing import Any, Callable
+from typing import Callable
 
 from meshproof.probes.agent.background import Daemon, start_daemon
 from meshproof.probes.agent.linux import SO_TIMESTAMPNS
 from meshproof.probes.agent.netlink import lookup_route, parse_route
 from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
+from meshproof.probes.messages import BpfProgram, CaptureRequest, CaptureState, SendRequest, SendResult
 
 ETH_P_ALL = 3
 SOL_PACKET, PACKET_STATISTICS = 263, 6
@@ -24,10 +25,10 @@ REJECT_ALL = [[6, 0, 0, 0]]
 class PacketCapture(Daemon):
     """A packet capture on the egress interfaces for a set of addresses."""
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: CaptureRequest) -> None:
         super().__init__(spec)
         self.max_packets: int = spec["max_packets"]
-        self.packets: list[list[Any]] = []
+        self.packets: list[tuple[float, str, bool, str]] = []
         self.lost = 0
         self.toward = {address: egress_interface(address) for address in spec["toward"]}
         self.destinations: set[str] = set()
@@ -37,7 +38,7 @@ class PacketCapture(Daemon):
         # Separate sockets, so that sampled production traffic cannot displace captured packets.
         self.samplers = [self.open(name, sample, self.read_samples) for name in names if sample]
 
-    def open(self, interface: str, program: list[list[int]], read: Callable[[socket.socket], None]) -> socket.socket:
+    def open(self, interface: str, program: BpfProgram, read: Callable[[socket.socket], None]) -> socket.socket:
         """Open a packet socket. It is bound last, so that it receives nothing before the filter is attached."""
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
@@ -62,7 +63,7 @@ class PacketCapture(Daemon):
             stamps = [struct.unpack("ll", value) for _level, kind, value in ancillary if kind == SO_TIMESTAMPNS]
             seconds = stamps[0][0] + stamps[0][1] / 1e9 if stamps else time.time()
             outgoing = address[2] == PACKET_OUTGOING
-            self.packets.append([seconds, address[0], outgoing, b2a_base64(data, newline=False).decode("ascii")])
+            self.packets.append((seconds, address[0], outgoing, b2a_base64(data, newline=False).decode("ascii")))
 
     def read_samples(self, sock: socket.socket) -> None:
         """Record only the destination addresses of the queued outgoing packets."""
@@ -77,7 +78,7 @@ class PacketCapture(Daemon):
             if address[2] == PACKET_OUTGOING and len(data) == 20:
                 self.destinations.add(socket.inet_ntoa(data[16:]))
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> CaptureState:
         """Return the `packets`, the interface `toward` each address and the number of packets `lost` to overflow.
 
         `destinations` are those of the outgoing packets that match `sample_filter`.
@@ -95,7 +96,7 @@ class PacketCapture(Daemon):
         }
 
 
-def attach_filter(sock: socket.socket, program: list[list[int]]) -> None:
+def attach_filter(sock: socket.socket, program: BpfProgram) -> None:
     """Attach a classic BPF program, [[code, jt, jf, k], ...]. Raises OSError."""
     from array import array
 
@@ -113,12 +114,13 @@ def egress_interface(address: str) -> str:
     return socket.if_indextoname(hops[0][1])
 
 
-def capture(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def capture(operation: CaptureRequest, deadline: float) -> CaptureState:
     """Start a daemon that captures up to `max_packets` matching `filter` on the interfaces `toward` some addresses."""
-    return start_daemon(PacketCapture, operation, deadline)
+    state: CaptureState = start_daemon(PacketCapture, operation, deadline)
+    return state
 
 
-def send(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def send(operation: SendRequest, deadline: float) -> SendResult:
     """Send `packets`, [[address, port, base64], ...], from `source`, `copies` times at `interval`.
 
     They are the payload of UDP if `protocol` is 17, otherwise of IP. Returns `errors`: one per packet, "" if sent.

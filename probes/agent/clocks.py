@@ -5,13 +5,14 @@ from __future__ import annotations
 import select
 import sys
 import time
-from typing import Any
+
+from meshproof.probes.messages import ClockRequest, ClockResult
 
 CLOCK_MARK = b"\x1eCLOCK\n"
 RETRY_PAUSE = 0.5
 
 
-def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def clock(operation: ClockRequest, deadline: float) -> ClockResult:
     """Request the runner's time until a round trip is within `target_rtt` or `timeout` passes.
 
     After `rounds` requests, one that is accurate to `tolerance` suffices: a distant runner never reaches the target,

@@ -21,12 +21,13 @@ from meshproof.probes.agent.outcomes import (
     read_error_queue,
 )
 from meshproof.probes.agent.sockets import BUFFER, enable_error_queue, family_of
+from meshproof.probes.messages import BatchSpec
 
 
 class DatagramBatch(Batch):
     """Probes that share one socket and are identified by their payload, which subclasses define."""
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: BatchSpec) -> None:
         super().__init__(spec)
         self.nonce = bytes.fromhex(spec["mark"]) if "mark" in spec else os.urandom(8)
         self.interval = self.timeout / self.tries

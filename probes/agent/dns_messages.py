@@ -6,6 +6,8 @@ import socket
 import struct
 from typing import Any
 
+from meshproof.probes.messages import DnsMessage
+
 RECORD_TYPES = {"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "AAAA": 28, "SRV": 33}
 RECORD_TYPE_NAMES = {number: name for name, number in RECORD_TYPES.items()}
 OPT, EDNS_PAYLOAD_SIZE = 41, 1232
@@ -22,7 +24,7 @@ def build_dns_query(query_id: int, name: str, record_type: str) -> bytes:
     return header + labels + b"\0" + struct.pack("!HH", RECORD_TYPES[record_type], DNS_IN) + option
 
 
-def parse_dns_response(data: bytes, query_id: int) -> dict[str, Any] | None:
+def parse_dns_response(data: bytes, query_id: int) -> DnsMessage | None:
     """Parse a response, or return None if it does not match the query ID.
 
     Records are [owner, type, TTL, value]. Parsing stops at the first invalid one and sets `malformed`.
@@ -33,7 +35,7 @@ def parse_dns_response(data: bytes, query_id: int) -> dict[str, Any] | None:
     if identifier != query_id or not flags & 0x8000:
         return None
     sections: list[list[Any]] = [[], [], []]
-    response: dict[str, Any] = {
+    response: DnsMessage = {
         "code": RCODES.get(flags & 15, "RCODE%d" % (flags & 15)),
         "truncated": bool(flags & 0x0200),
         "answers": sections[0],

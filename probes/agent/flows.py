@@ -8,11 +8,19 @@ from __future__ import annotations
 import socket
 import struct
 import time
-from typing import Any
 
 from meshproof.probes.agent.background import Daemon, start_daemon
 from meshproof.probes.agent.linux import RESET_ON_CLOSE
 from meshproof.probes.agent.sockets import family_of, hold_path
+from meshproof.probes.messages import (
+    FlowCounts,
+    FlowLossRequest,
+    FlowLossResult,
+    HoldIdleRequest,
+    IdleResult,
+    IdleState,
+    Target,
+)
 
 TCP_STATE = struct.Struct("=B23xI24xII40xI16xQQ8xII16xQQ32xI")
 TCP_STATE_FIELDS = (
@@ -40,7 +48,7 @@ def send_segments(sock: socket.socket, data: bytes, size: int) -> None:
 class Flow:
     """A connection to a sink, which sends `segments` packets once it is established. It stays on one path."""
 
-    def __init__(self, target: Any, segments: int) -> None:
+    def __init__(self, target: Target, segments: int) -> None:
         self.target, self.segments = target, segments
         self.sock = socket.socket(family_of(target[0]), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -85,7 +93,7 @@ def run_flows(flows: list[Flow], timeout: float) -> None:
         time.sleep(FLOW_TICK if flows else 0)
 
 
-def flow_loss(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def flow_loss(operation: FlowLossRequest, _deadline: float) -> FlowLossResult:
     """Open `flows` connections to each sink in `targets`, [address, port], and send `segments` packets on each.
 
     If some flows to a target fail within `timeout`, they get as much time again. Returns for each target: `delivered`
@@ -99,33 +107,46 @@ def flow_loss(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     # A retransmission is no loss if the receiver reports it as a duplicate (RFC 2883). That report can be queued for
     # long, but it arrives before the acknowledgement of one more packet.
     run_flows([flow for flow in resent if resent[flow] and flow.send(1)], timeout)
-    results, late = [], []
+    flows = [flow for group in groups for flow in group]
+    held = all(flow.held for flow in flows)
+    results: list[FlowCounts] = []
+    late = []
     for group in groups:
         done = [flow for flow in group if flow in resent]
         lost = sum(max(0, resent[flow] - tcp_state(flow.sock)["duplicates"]) for flow in done)
         delayed = sum(bool(flow.syn_retransmits) for flow in done)
-        results.append({"delivered": len(done), "delayed": delayed, "sent": len(done) * segments + lost, "lost": lost})
+        results.append(
+            {
+                "flows": count,
+                "held": held,
+                "delivered": len(done),
+                "delayed": delayed,
+                "stuck": [],
+                "sent": len(done) * segments + lost,
+                "lost": lost,
+            }
+        )
         late.append([flow for flow in group if done and flow not in resent])
     run_flows([flow for group in late for flow in group], 2 * timeout)
     for group, result in zip(late, results):  # noqa: B905 (3.8 has no strict)
         recovered = sum(flow.delivered for flow in group)
-        stuck: Any = [flow.port for flow in group if not flow.delivered]
-        result.update(delivered=result["delivered"] + recovered, delayed=result["delayed"] + recovered, stuck=stuck)
-    flows = [flow for group in groups for flow in group]
+        result["stuck"] = [flow.port for flow in group if not flow.delivered]
+        result["delivered"] += recovered
+        result["delayed"] += recovered
     for flow in flows:
         flow.sock.close()
-    return {"targets": [dict(result, flows=count, held=all(flow.held for flow in flows)) for result in results]}
+    return {"targets": results}
 
 
 class IdleConnections(Daemon):
     """Two connections to each sink in `targets`, which carry nothing, not even keepalives, until they are checked."""
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: HoldIdleRequest) -> None:
         super().__init__(spec)
         self.timeout = spec["timeout"]
         self.groups = [[Flow(target, 1), Flow(target, 1)] for target in spec["targets"]]
         self.opened = time.monotonic()
-        self.results: list[dict[str, Any]] | None = None
+        self.results: list[IdleResult] | None = None
 
     def handle_command(self, connection: socket.socket, command: bytes) -> None:
         """Check the connections on the first "check"; a repeated request gets the same results."""
@@ -133,12 +154,12 @@ class IdleConnections(Daemon):
             self.results = self.check()
         super().handle_command(connection, command)
 
-    def check(self) -> list[dict[str, Any]]:
+    def check(self) -> list[IdleResult]:
         """Send a byte on every connection, and on as many new ones as the positive control."""
         states = [[tcp_state(flow.sock) for flow in group] for group in self.groups]
         controls = [[Flow(flow.target, 1) for flow in group] for group in self.groups]
         run_flows([flow for group in self.groups + controls for flow in group], self.timeout)
-        results = []
+        results: list[IdleResult] = []
         for group, before, control in zip(self.groups, states, controls):  # noqa: B905 (3.8 has no strict)
             idle = [min(state["last_data_ms"], state["last_ack_ms"]) / 1000 for state in before if state["acked"]]
             survived = any(flow.delivered for flow in group)
@@ -154,7 +175,7 @@ class IdleConnections(Daemon):
                 flow.sock.close()
         return results
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> IdleState:
         """Return the `age` of the connections in seconds, and the results by target once they were checked.
 
         Those are: the seconds that they were `idle`, None if none was established; whether one `survived` or was
@@ -163,6 +184,7 @@ class IdleConnections(Daemon):
         return {"age": time.monotonic() - self.opened, "targets": self.results}
 
 
-def hold_idle(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def hold_idle(operation: HoldIdleRequest, deadline: float) -> IdleState:
     """Start the daemon `name`, which holds idle connections to `targets`, unless it is running."""
-    return start_daemon(IdleConnections, operation, deadline)
+    state: IdleState = start_daemon(IdleConnections, operation, deadline)
+    return state

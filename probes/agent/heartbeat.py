@@ -7,10 +7,10 @@ import socket
 import struct
 import time
 from contextlib import suppress
-from typing import Any
 
 from meshproof.probes.agent.background import Daemon, start_daemon
 from meshproof.probes.agent.outcomes import ICMP_ECHO
+from meshproof.probes.messages import Beats, HeartbeatRequest, HeartbeatState
 
 BEAT = struct.Struct("!B7xII")  # the ICMP header, which a ping socket completes; the target's index; the number
 
@@ -22,7 +22,7 @@ class Heartbeat(Daemon):
     that were due while the agent was not running are not sent.
     """
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: HeartbeatRequest) -> None:
         super().__init__(spec)
         self.spec, self.limit, self.due = spec, spec["limit"], 0.0
         self.sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMP)
@@ -53,19 +53,20 @@ class Heartbeat(Daemon):
             self.limit = 0
         super().handle_command(connection, command)
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> HeartbeatState:
         """Return for each address the requests `sent` and `answered`, and its `blackouts` as [Unix time, requests].
 
         A blackout is `min_lost` or more unanswered requests in a row, between two that were answered.
         """
         blackout = re.compile(rb"(?<=\x01)\x00{%d,}(?=\x01)" % self.spec["min_lost"])
-        targets = []
+        targets: list[Beats] = []
         for answered in self.answered:
-            blackouts = [[self.sent_at[each.start()], len(each[0])] for each in blackout.finditer(bytes(answered))]
+            blackouts = [(self.sent_at[each.start()], len(each[0])) for each in blackout.finditer(bytes(answered))]
             targets.append({"sent": len(answered), "answered": sum(answered), "blackouts": blackouts})
         return {"targets": targets}
 
 
-def heartbeat(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def heartbeat(operation: HeartbeatRequest, deadline: float) -> HeartbeatState:
     """Start the `Heartbeat` daemon `name`, unless it is running."""
-    return start_daemon(Heartbeat, operation, deadline)
+    state: HeartbeatState = start_daemon(Heartbeat, operation, deadline)
+    return state

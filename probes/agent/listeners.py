@@ -9,6 +9,7 @@ from typing import Any
 
 from meshproof.probes.agent.background import Daemon, query_daemon, start_daemon
 from meshproof.probes.agent.sockets import BUFFER, family_of, hold_path
+from meshproof.probes.messages import DaemonRequest, DaemonState, ListenerState, ListenRequest, WaitMarksRequest
 
 BACKLOG = 4096
 MAX_ECHO = 512  # bytes; keeps a UDP reply below any path MTU
@@ -23,18 +24,18 @@ MARK_LENGTH = 48
 class Listeners(Daemon):
     """TCP, UDP and sink listeners in one process."""
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: ListenRequest) -> None:
         super().__init__(spec)
         self.identity = spec["identity"].encode("ascii")
         self.seen: dict[str, dict[str, int]] = {"tcp": {}, "udp": {}, "sink": {}, "marked": {}}
         self.waiters: list[tuple[socket.socket, str, int]] = []
         self.ports: dict[str, list[int]] = {}
-        for kind, socket_type, handler in (
-            ("tcp", socket.SOCK_STREAM, self.on_tcp),
-            ("udp", socket.SOCK_DGRAM, self.on_udp),
-            ("sink", socket.SOCK_STREAM, self.on_sink),
+        for kind, ports, socket_type, handler in (
+            ("tcp", spec.get("tcp", ()), socket.SOCK_STREAM, self.on_tcp),
+            ("udp", spec.get("udp", ()), socket.SOCK_DGRAM, self.on_udp),
+            ("sink", spec.get("sink", ()), socket.SOCK_STREAM, self.on_sink),
         ):
-            self.ports[kind] = [self.listen(spec["address"], port, socket_type, handler) for port in spec.get(kind, ())]
+            self.ports[kind] = [self.listen(spec["address"], port, socket_type, handler) for port in ports]
 
     def listen(self, address: str, port: int, socket_type: int, handler: Any) -> int:
         """Listen on the port, or on a free one if it is in use; return the bound port."""
@@ -144,31 +145,35 @@ class Listeners(Daemon):
         else:
             self.waiters.append((connection, prefix, int(count)))
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> ListenerState:
         """Return the bound `ports` and, in `seen`, the counts by listener kind and peer address or mark."""
         return {"ports": self.ports, "seen": self.seen}
 
 
-def listen(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def listen(operation: ListenRequest, deadline: float) -> ListenerState:
     """Start a daemon that listens as `identity` on `address` and the port lists `tcp`, `udp` and `sink`."""
-    return start_daemon(Listeners, operation, deadline)
+    state: ListenerState = start_daemon(Listeners, operation, deadline)
+    return state
 
 
-def counters(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def counters(operation: DaemonRequest, deadline: float) -> DaemonState:
     """Return the state of the daemon `name`."""
-    return query_daemon(operation["name"], b"counters", deadline)
+    state: DaemonState = query_daemon(operation["name"], b"counters", deadline)
+    return state
 
 
-def wait_marks(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def wait_marks(operation: WaitMarksRequest, deadline: float) -> ListenerState:
     """Return the state of the daemon `name` once `count` marks with `prefix` have arrived, or after `timeout`."""
     until = min(time.monotonic() + operation["timeout"], deadline)
     command = "marked %s %d" % (operation["prefix"], operation["count"])
     try:
-        return query_daemon(operation["name"], command.encode("ascii"), until, minimum=0.001)
+        state: ListenerState = query_daemon(operation["name"], command.encode("ascii"), until, minimum=0.001)
     except socket.timeout:
-        return query_daemon(operation["name"], b"counters", deadline)
+        state = query_daemon(operation["name"], b"counters", deadline)
+    return state
 
 
-def stop(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def stop(operation: DaemonRequest, deadline: float) -> DaemonState:
     """Stop the daemon `name` and return its final state."""
-    return query_daemon(operation["name"], b"stop", deadline)
+    state: DaemonState = query_daemon(operation["name"], b"stop", deadline)
+    return state

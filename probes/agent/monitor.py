@@ -6,7 +6,6 @@ import json
 import select
 import sys
 import time
-from typing import Any
 
 from meshproof.probes.agent.batch import EventLoop
 from meshproof.probes.agent.outcomes import OPEN
@@ -14,12 +13,13 @@ from meshproof.probes.agent.probing import make_batch
 from meshproof.probes.agent.protocols import check_greeting
 from meshproof.probes.agent.sockets import CONTROL_TIMEOUT, connect
 from meshproof.probes.agent.transfer import TCP_INFO_BYTES_ACKED, read_line, tcp_info
+from meshproof.probes.messages import HoldRequest, HoldResult, WatchRequest, WatchResult
 
 ROUND_MARK = b"\x1eROUND "
 """Prefix of a streamed sample on stdout."""
 
 
-def watch(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def watch(operation: WatchRequest, deadline: float) -> WatchResult:
     """Probe the TCP `targets` every `interval`, with `timeout`, until a line arrives on stdin.
 
     Every `dns_every` rounds, starting with the first, also query `names`: [[server, port, name], ...]. Each round is
@@ -29,12 +29,12 @@ def watch(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     rounds, late = 0, 0.0
     while time.monotonic() < deadline:
         started = time.monotonic()
-        spec = {"timeout": operation["timeout"]}
+        timeout = operation["timeout"]
         queries = [] if rounds % operation["dns_every"] else operation["names"]
-        paths = make_batch(dict(spec, kind="tcp", targets=operation["targets"]))
-        names = make_batch(dict(spec, kind="dns-udp", targets=queries, tries=2))
+        paths = make_batch({"kind": "tcp", "targets": operation["targets"], "timeout": timeout})
+        names = make_batch({"kind": "dns-udp", "targets": queries, "timeout": timeout, "tries": 2})
         loop = EventLoop()
-        loop.run([paths, names] if queries else [paths], min(deadline, started + 2 * operation["timeout"]))
+        loop.run([paths, names] if queries else [paths], min(deadline, started + 2 * timeout))
         reachable = [outcome == OPEN for outcome in paths.outcome]
         responses = [response or "" for response in names.columns["answer"]]
         rounds += 1
@@ -49,7 +49,7 @@ def watch(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     return {"rounds": rounds}
 
 
-def hold(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def hold(operation: HoldRequest, deadline: float) -> HoldResult:
     """Send a byte to the sink `target` every `interval`, for `seconds` or until a line arrives on stdin.
 
     Returns the elapsed `seconds`, those until the `last` ACK, and the bytes `sent` or an `error_number`. Raises OSError

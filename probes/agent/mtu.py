@@ -16,12 +16,21 @@ from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, REFUSED
 from meshproof.probes.agent.protocols import GreetingExchange
 from meshproof.probes.agent.tcp import TcpBatch
 from meshproof.probes.agent.udp import UdpBatch
+from meshproof.probes.messages import LocalMtus, MtuRequest, MtuResult, PathMtuResult, PmtuLimit
 
 IP_HEADER, TRANSPORT_HEADER = 20, 8  # UDP and ICMP echo alike
 LARGEST_PACKET = 65535  # the loopback MTU is one byte larger
 SIZES_PER_ROUND = 16  # per target
 MIN_PMTU_TIMEOUT = 0.3  # seconds; lower bound of the RTT-based timeout
 LOCAL, FRAGMENTATION, SILENCE = "local", "fragmentation-needed", "silence"
+UNKNOWN_LIMIT: PmtuLimit = {
+    "largest": None,
+    "refused": None,
+    "refusal": None,
+    "refused_by": None,
+    "reported": None,
+    "detail": "",
+}
 
 
 class PmtuBatch(DatagramBatch):
@@ -119,7 +128,7 @@ class PmtuSearch:
     while the next smaller size still passes.
     """
 
-    def __init__(self, target: list[Any], local_mtu: int, floor: int) -> None:
+    def __init__(self, target: tuple[str, int, int, str], local_mtu: int, floor: int) -> None:
         self.address, self.tcp_port, self.udp_port, self.identity = target
         self.local_mtu = local_mtu
         self.largest_passed: int | None = None
@@ -174,7 +183,7 @@ class PmtuSearch:
         step = max(1, (high - low) // (SIZES_PER_ROUND + 1))
         return list(range(low + step, high, step))
 
-    def result(self) -> dict[str, Any]:
+    def result(self) -> PmtuLimit:
         """Return the largest size that passed, the smallest that failed, and how and where it was rejected."""
         refused = self.largest_passed is not None and self.largest_passed < self.smallest_failed
         reason, reporter, mtu = self.rejection if refused and self.rejection else (None, None, None)
@@ -188,7 +197,7 @@ class PmtuSearch:
         }
 
 
-def mtu(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def mtu(operation: MtuRequest, deadline: float) -> MtuResult:
     """Measure PMTU and MSS concurrently for `targets`: [[address, TCP port, UDP port, identity], ...].
 
     Takes `floor` (the smallest size to probe), `timeout` and `tries`. Each of the returned `targets` has the keys of
@@ -199,9 +208,11 @@ def mtu(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         sock.bind((0, 0))
         sock.settimeout(max(0.001, deadline - time.monotonic()))
         devices = {link["index"]: link["mtu"] for link in map(parse_link, dump(sock, RTM_GETLINK, bytes(16)))}
-        results = [local_mtus(sock, target[0], devices) for target in targets]
+        results: list[PathMtuResult] = [
+            {**UNKNOWN_LIMIT, **local_mtus(sock, target[0], devices), "by": None, "segment": None} for target in targets
+        ]
     segments = MssBatch(
-        {"kind": "tcp", "targets": [[t[0], t[1], t[3]] for t in targets], "timeout": operation["timeout"]},
+        {"kind": "tcp", "targets": [(t[0], t[1], t[3]) for t in targets], "timeout": operation["timeout"]},
         GreetingExchange(),
     )
     extra_batches: list[Batch] = [segments]
@@ -219,17 +230,19 @@ def mtu(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         extra_batches = []
         for index, search in searches.items():
             udp_detail = results[index].get("detail")
-            results[index].update(search.result(), by="udp" if batch_class is UdpPmtuBatch else "icmp")
+            results[index] = {
+                **results[index],
+                **search.result(),
+                "by": "udp" if batch_class is UdpPmtuBatch else "icmp",
+            }
             if udp_detail and results[index]["detail"]:
                 results[index]["detail"] = "UDP: %s; ICMP: %s" % (udp_detail, results[index]["detail"])
-    for result in results:
-        result.setdefault("largest", None)
     for result, segment in zip(results, segments.columns["answer"]):  # noqa: B905 (3.8 has no strict)
         result["segment"] = segment if isinstance(segment, int) else None
     return {"targets": results}
 
 
-def local_mtus(sock: socket.socket, address: str, devices: dict[int, int]) -> dict[str, Any]:
+def local_mtus(sock: socket.socket, address: str, devices: dict[int, int]) -> LocalMtus:
     """Return the MTUs of the egress interface and of the route to an address; None where there is none."""
     try:
         route = parse_route(lookup_route(sock, address))
@@ -244,7 +257,7 @@ def local_mtus(sock: socket.socket, address: str, devices: dict[int, int]) -> di
 
 
 def search_all(
-    batch_class: Any, operation: dict[str, Any], searches: list[PmtuSearch], extra_batches: list[Batch], deadline: float
+    batch_class: Any, operation: MtuRequest, searches: list[PmtuSearch], extra_batches: list[Batch], deadline: float
 ) -> None:
     """Run the searches to completion. The RTTs of each round set the timeout of the next."""
     timeout, tries = operation["timeout"], operation["tries"]

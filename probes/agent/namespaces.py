@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import time
-from typing import Any
 
 from meshproof.probes.agent.mtu import local_mtus
 from meshproof.probes.agent.netlink import (
@@ -17,6 +16,7 @@ from meshproof.probes.agent.netlink import (
     parse_link,
     parse_route,
 )
+from meshproof.probes.messages import LinkMtusRequest, LinkMtusResult
 
 CLONE_NEWNET = 0x40000000
 IFLA_LINK, IFLA_LINK_NETNSID = 5, 37
@@ -55,7 +55,7 @@ def enter_namespace(address: str) -> None:
     raise OSError("no process on the node has a network namespace with the address %s%s" % (address, unread))
 
 
-def link_mtus(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def link_mtus(operation: LinkMtusRequest, deadline: float) -> LinkMtusResult:
     """Return the MTUs of the route to `address`, as `local_mtus` does, and of this namespace's links.
 
     `links` has [name, MTU] by index. `peers` has the index that the route's interface is paired with in another
@@ -67,10 +67,10 @@ def link_mtus(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         links = [(parse_link(body), parse_attributes(body[16:])) for body in dump(sock, RTM_GETLINK, bytes(16))]
         result = local_mtus(sock, operation["address"], {link["index"]: link["mtu"] for link, _ in links})
         hops = parse_route(lookup_route(sock, operation["address"]))["hops"] if result["interface_mtu"] else ()
-    result["links"] = {link["index"]: [link["name"], link["mtu"]] for link, _ in links}
-    result["peers"] = [
+    by_index = {str(link["index"]): (link["name"], link["mtu"]) for link, _ in links}
+    peers = [
         decode_u32(attrs[IFLA_LINK])
         for link, attrs in links
         if link["kind"] in ("veth", "netkit") and IFLA_LINK_NETNSID in attrs and link["index"] in [h[1] for h in hops]
     ]
-    return result
+    return {**result, "links": by_index, "peers": peers}

@@ -7,9 +7,20 @@ import os
 import socket
 import struct
 import time
-from typing import Any
 
 from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
+from meshproof.probes.messages import (
+    Address,
+    Hop,
+    KernelRequest,
+    KernelResult,
+    Link,
+    Neighbour,
+    Route,
+    RouteGetRequest,
+    RouteGetResult,
+    Rule,
+)
 
 RTM_GETLINK, RTM_GETADDR, RTM_GETROUTE, RTM_GETNEIGH, RTM_GETRULE = 18, 22, 26, 30, 34
 NLMSG_ERROR, NLMSG_DONE = 2, 3
@@ -33,7 +44,7 @@ ROUTE_KINDS = {
 }
 
 
-def kernel(_operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def kernel(_operation: KernelRequest, deadline: float) -> KernelResult:
     """Dump the IPv4 routes of all tables, routing rules, links, addresses, neighbours and bridge FDB entries."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))
@@ -112,20 +123,20 @@ def is_cached(body: bytes) -> bool:
     return bool(struct.unpack_from("=8xI", body)[0] & RTM_F_CLONED)
 
 
-def parse_route(body: bytes) -> dict[str, Any]:
+def parse_route(body: bytes) -> Route:
     """Parse struct rtmsg and its attributes. Next hops are [gateway, interface index, onlink]."""
     _family, length, _source, _tos, table, protocol, scope, kind, flags = struct.unpack_from("=BBBBBBBBI", body)
     attrs = parse_attributes(body[12:])
-    hops = []
+    hops: list[Hop] = []
     if 9 in attrs:  # RTA_MULTIPATH: an array of struct rtnexthop
         offset = 0
         while offset + 8 <= len(attrs[9]):
             size, hop_flags, _weight, interface = struct.unpack_from("=HBBi", attrs[9], offset)
             gateway = decode_ipv4(parse_attributes(attrs[9][offset + 8 : offset + size]).get(5))
-            hops.append([gateway, interface, bool(hop_flags & RTNH_F_ONLINK)])
+            hops.append((gateway, interface, bool(hop_flags & RTNH_F_ONLINK)))
             offset += (size + 3) & ~3
     elif 4 in attrs:  # RTA_OIF
-        hops.append([decode_ipv4(attrs.get(5)), decode_u32(attrs[4]), bool(flags & RTNH_F_ONLINK)])
+        hops.append((decode_ipv4(attrs.get(5)), decode_u32(attrs[4]) or 0, bool(flags & RTNH_F_ONLINK)))
     return {
         "prefix": "%s/%d" % (decode_ipv4(attrs.get(1)) or "0.0.0.0", length),
         "table": decode_u32(attrs.get(15)) or table,
@@ -139,7 +150,7 @@ def parse_route(body: bytes) -> dict[str, Any]:
     }
 
 
-def parse_rule(body: bytes) -> dict[str, Any]:
+def parse_rule(body: bytes) -> Rule:
     """Parse struct fib_rule_hdr into the table and the destinations that the rule can match."""
     length, table, flags = struct.unpack_from("=xBxxBxxxI", body)
     attrs = parse_attributes(body[12:])
@@ -150,7 +161,7 @@ def parse_rule(body: bytes) -> dict[str, Any]:
     }
 
 
-def parse_link(body: bytes) -> dict[str, Any]:
+def parse_link(body: bytes) -> Link:
     """Parse struct ifinfomsg and its attributes, including those of a VXLAN device."""
     _family, hardware, index, flags, _change = struct.unpack_from("=BxHiII", body)
     attrs = parse_attributes(body[16:])
@@ -158,11 +169,11 @@ def parse_link(body: bytes) -> dict[str, Any]:
     kind = decode_string(details.get(1)) or ""
     if (kind, hardware) == ("tun", ARPHRD_TUNNEL):  # IP-in-IP in user space, which `ip link` shows as link/ipip
         kind = "ipip"
-    link = {
+    link: Link = {
         "index": index,
-        "name": decode_string(attrs.get(3)),
+        "name": decode_string(attrs.get(3)) or "",
         "kind": kind,
-        "mtu": decode_u32(attrs.get(4)),
+        "mtu": decode_u32(attrs.get(4)) or 0,
         "up": bool(flags & IFF_UP),
         "mac": ":".join("%02x" % byte for byte in attrs.get(1, b"")),
     }
@@ -175,14 +186,14 @@ def parse_link(body: bytes) -> dict[str, Any]:
     return link
 
 
-def parse_address(body: bytes) -> dict[str, Any]:
+def parse_address(body: bytes) -> Address:
     """Parse struct ifaddrmsg. The address is IFA_LOCAL if present, otherwise IFA_ADDRESS."""
     _family, length, _flags, _scope, index = struct.unpack_from("=BBBBI", body)
     attrs = parse_attributes(body[8:])
     return {"index": index, "address": decode_ipv4(attrs.get(2) or attrs.get(1)), "length": length}
 
 
-def parse_neighbour(body: bytes) -> dict[str, Any]:
+def parse_neighbour(body: bytes) -> Neighbour:
     """Parse struct ndmsg: an ARP entry, or an FDB entry whose address is the remote VTEP."""
     family, index, state, _flags, _kind = struct.unpack_from("=BxxxiHBB", body)
     attrs = parse_attributes(body[12:])
@@ -206,7 +217,7 @@ DISCARDING_ROUTES = {
 }
 
 
-def route_get(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def route_get(operation: RouteGetRequest, _deadline: float) -> RouteGetResult:
     """Return the `routes` that policy routing selects for `lookups`: [[local pod or null, address, TCP port], ...].
 
     A route is "via GATEWAY dev DEVICE" for each next hop, or the reason why the packet is discarded. The port is both
@@ -226,11 +237,11 @@ def route_get(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
                         "=HH4sHHI", 8, 2, socket.inet_aton(origin), 8, 3, hops[0][1] if hops else 0
                     )
                 route = parse_route(lookup_route(sock, address, selectors, 32 if origin else 0))
-                hops = [
+                next_hops = [
                     ("via %s " % gateway if gateway else "") + "dev " + socket.if_indextoname(index)
                     for gateway, index, _onlink in route["hops"]
                 ]
-                routes.append(", ".join(hops) or route["kind"])
+                routes.append(", ".join(next_hops) or route["kind"])
             except OSError as error:
                 if error.errno not in DISCARDING_ROUTES and error.errno != errno.EXDEV:
                     raise

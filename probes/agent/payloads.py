@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import socket
 import time
-from typing import Any
 
 from meshproof.probes.agent.flows import FLOW_TICK, send_segments, tcp_state
 from meshproof.probes.agent.sockets import BUFFER
 from meshproof.probes.agent.tls import CONNECT_TIMEOUT
+from meshproof.probes.messages import PayloadOutcome, PayloadsRequest, PayloadsResult, PayloadTarget
 
 DSACK_WAIT = 0.25  # seconds
 SMALL_SEGMENTS, SMALL_SEGMENT_SIZE = 64, 4
@@ -16,7 +16,7 @@ CONTROL_MSS = 536  # bytes; every IPv4 path carries it (RFC 9293, 3.7.1)
 MAX_RESPONSE = 20000  # bytes
 
 
-def payloads(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def payloads(operation: PayloadsRequest, _deadline: float) -> PayloadsResult:
     """Run `exchange_payload` concurrently for `targets`, with `timeout` for each wait.
 
     After a stall, the exchange is repeated with a small MSS as the positive control, at full size, and with a small MSS
@@ -24,9 +24,9 @@ def payloads(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """
     import threading  # slow to import and rarely needed
 
-    results: list[list[dict[str, Any]]] = [[] for _ in operation["targets"]]
+    results: list[list[PayloadOutcome]] = [[] for _ in operation["targets"]]
 
-    def attempt(target: dict[str, Any], attempts: list[dict[str, Any]]) -> None:
+    def attempt(target: PayloadTarget, attempts: list[PayloadOutcome]) -> None:
         for mss in (0, CONTROL_MSS, 0, CONTROL_MSS):
             attempts.append(exchange_payload(target, mss, operation["timeout"]))
             if attempts[-1]["outcome"] != ("answered" if mss else "stalled"):
@@ -40,7 +40,7 @@ def payloads(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     return {"targets": results}
 
 
-def exchange_payload(target: dict[str, Any], mss: int, timeout: float) -> dict[str, Any]:
+def exchange_payload(target: PayloadTarget, mss: int, timeout: float) -> PayloadOutcome:
     """Connect to `address` and `port`, send the `preamble` and wait for a byte, negotiate `tls`, send the `request`.
 
     The last three are optional; the bytes are in hex. The first large message starts with `SMALL_SEGMENTS` packets,
@@ -56,11 +56,11 @@ def exchange_payload(target: dict[str, Any], mss: int, timeout: float) -> dict[s
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if mss:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, mss)
-        result: dict[str, Any] = {"outcome": "answered", "sent": 0, "lost": 0}
+        result: PayloadOutcome = {"outcome": "answered", "sent": 0, "lost": 0}
         try:
             sock.connect((target["address"], target["port"]))
         except OSError as error:
-            return dict(result, outcome="refused" if isinstance(error, ConnectionRefusedError) else "unreachable")
+            return {**result, "outcome": "refused" if isinstance(error, ConnectionRefusedError) else "unreachable"}
         sock.settimeout(timeout)
         try:
             converse(sock, target, result, timeout)
@@ -71,10 +71,10 @@ def exchange_payload(target: dict[str, Any], mss: int, timeout: float) -> dict[s
         state = tcp_state(sock)
         result["mss"] = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
         result["rtt_us"] = state["min_rtt_us"]
-        return dict(result, acked=state["acked"], received=state["received"], unacked=bool(state["unacked"]))
+        return {**result, "acked": state["acked"], "received": state["received"], "unacked": bool(state["unacked"])}
 
 
-def converse(sock: socket.socket, target: dict[str, Any], result: dict[str, Any], timeout: float) -> None:
+def converse(sock: socket.socket, target: PayloadTarget, result: PayloadOutcome, timeout: float) -> None:
     """Send the target's messages, and read the response up to its end or `MAX_RESPONSE`. Raises OSError."""
     request = bytes.fromhex(target.get("request", ""))
     if target.get("preamble"):
@@ -116,7 +116,7 @@ def converse(sock: socket.socket, target: dict[str, Any], result: dict[str, Any]
         received += len(data)
 
 
-def send_sampled(sock: socket.socket, data: bytes, result: dict[str, Any], timeout: float) -> None:
+def send_sampled(sock: socket.socket, data: bytes, result: PayloadOutcome, timeout: float) -> None:
     """Send data. On the first call, start with small packets and count those that are lost."""
     head = 0 if result["sent"] else SMALL_SEGMENTS * SMALL_SEGMENT_SIZE
     if head:

@@ -10,14 +10,15 @@ from meshproof.probes.agent.datagrams import TOKEN
 from meshproof.probes.agent.linux import SCTP
 from meshproof.probes.agent.listeners import BACKLOG, MAX_ECHO, Listeners
 from meshproof.probes.agent.sockets import BUFFER, family_of
+from meshproof.probes.messages import DaemonRequest, ListenRequest, PortListenerState
 
 
 class PortListeners(Listeners):
     """Listeners that report an unavailable port instead of substituting a free one."""
 
-    def __init__(self, spec: dict[str, Any]) -> None:
+    def __init__(self, spec: ListenRequest) -> None:
         self.failed: dict[str, str] = {}
-        super().__init__(dict(spec, sink=()))
+        super().__init__({**spec, "sink": ()})
         self.seen["sctp"] = {}
         opened = (self.listen(spec["address"], port, socket.SOCK_STREAM, None, SCTP) for port in spec.get("sctp", ()))
         self.ports["sctp"] = list(opened)
@@ -76,17 +77,19 @@ class PortListeners(Listeners):
         if command == b"take_counters":
             self.seen = {kind: {} for kind in self.seen}
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> PortListenerState:
         """Add `failed`, the bind errors by "PROTOCOL PORT"."""
         ports = {kind: [port for port in opened if port] for kind, opened in self.ports.items()}
-        return dict(super().state(), ports=ports, failed=self.failed)
+        return {"ports": ports, "seen": self.seen, "failed": self.failed}
 
 
-def listen_ports(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def listen_ports(operation: ListenRequest, deadline: float) -> PortListenerState:
     """Start a daemon that listens as `identity` on `address` and exactly the port lists `tcp`, `udp` and `sctp`."""
-    return start_daemon(PortListeners, operation, deadline)
+    state: PortListenerState = start_daemon(PortListeners, operation, deadline)
+    return state
 
 
-def take_counters(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def take_counters(operation: DaemonRequest, deadline: float) -> PortListenerState:
     """Return the state of the daemon `name` and reset its counters."""
-    return query_daemon(operation["name"], b"take_counters", deadline)
+    state: PortListenerState = query_daemon(operation["name"], b"take_counters", deadline)
+    return state

@@ -11,11 +11,12 @@ from typing import Any
 
 from meshproof.probes.agent.linux import RESET_ON_CLOSE
 from meshproof.probes.agent.sockets import family_of
+from meshproof.probes.messages import PortScanRequest, PortScanResult
 
 RESERVED_FDS = 64
 
 
-def port_scan(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def port_scan(operation: PortScanRequest, deadline: float) -> PortScanResult:
     """Scan `ports`, [[first, last], ...], of `address`, `window` at a time, each with `timeout`.
 
     Returns the ports `reached` (accepted or refused) and `undecided` (local error or deadline). `TcpBatch` is too slow

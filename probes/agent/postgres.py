@@ -6,6 +6,8 @@ import os
 import struct
 from typing import Any
 
+from meshproof.probes.messages import Handshake
+
 PG_VERSION, PG_TLS_REQUEST = 196608, 80877103  # protocol 3.0 and SSLRequest (PostgreSQL manual, "Message Formats")
 PG_OK, PG_PASSWORD, PG_MD5, PG_SASL, PG_SASL_CONTINUE, PG_SASL_FINAL = 0, 3, 5, 10, 11, 12
 PG_MAX_MESSAGE_SIZE = 1 << 16  # bytes, during startup
@@ -13,7 +15,7 @@ PG_MAX_MESSAGES = 200  # before ReadyForQuery
 SCRAM = "SCRAM-SHA-256"
 
 
-def log_in(sock: Any, startup: dict[str, str], password: str, result: dict[str, Any]) -> None:
+def log_in(sock: Any, startup: dict[str, str], password: str, result: Handshake) -> None:
     """Log in and record the progress in `result`, so that it survives an exception.
 
     Sets `auth_methods` (those the server requested), `authenticated`, `ready` (ReadyForQuery arrived), and on rejection
@@ -22,7 +24,8 @@ def log_in(sock: Any, startup: dict[str, str], password: str, result: dict[str, 
     parameters = b"".join(text.encode("utf-8") + b"\0" for pair in startup.items() for text in pair)
     body = struct.pack("!i", PG_VERSION) + parameters + b"\0"
     sock.sendall(struct.pack("!i", len(body) + 4) + body)
-    result["auth_methods"] = methods = []
+    methods: list[str] = []
+    result["auth_methods"] = methods
     scram: list[str] = []  # the client nonce, once SCRAM has started
     for _ in range(PG_MAX_MESSAGES):
         kind, body = read_message(sock)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 from meshproof.probes.agent.batch import Batch, EventLoop
 from meshproof.probes.agent.dns_probes import DnsBatch, DnsOverTcp
@@ -12,9 +11,10 @@ from meshproof.probes.agent.protocols import ConnectOnly, GreetingExchange, Line
 from meshproof.probes.agent.sctp import SctpBatch
 from meshproof.probes.agent.tcp import TcpBatch
 from meshproof.probes.agent.udp import AnyReplyBatch, UdpBatch, UdpFragmentBatch
+from meshproof.probes.messages import BatchSpec, ProbeRequest, ProbeResult
 
 
-def make_batch(spec: dict[str, Any]) -> Batch:
+def make_batch(spec: BatchSpec) -> Batch:
     """Create the batch for the spec's `kind`."""
     kind = spec["kind"]
     if kind == "tcp":
@@ -32,7 +32,7 @@ def make_batch(spec: dict[str, Any]) -> Batch:
     return {"icmp": IcmpBatch, "udp": UdpBatch, "udp-fragments": UdpFragmentBatch, "dns-udp": DnsBatch}[kind](spec)
 
 
-def probe(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
     """Run all `batches` and return the `Batch.result` of each. A batch has these keys, the first two required.
 
     - `kind`: see `make_batch`.
@@ -41,8 +41,8 @@ def probe(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     - `max_failures`: after that many, the remaining probes are inconclusive.
     - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce.
 
-    Columns: `outcome`, `detail`, `sends`, `answer`, `ttl` (of an echo reply), `offender` (sender of an ICMP error) and
-    `peer` (the source address at the listener, which reveals SNAT).
+    Columns: `outcome`, `detail`, `sends`, `answer`, `ttl` (of an echo reply), `offender` (sender of an ICMP error),
+    `icmp` (its type and code) and `peer` (the source address at the listener, which reveals SNAT).
     """
     batches = [make_batch(spec) for spec in operation["batches"]]
     started = time.monotonic()

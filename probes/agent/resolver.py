@@ -7,11 +7,21 @@ import struct
 import time
 from typing import Any
 
-from meshproof.probes.agent.batch import Batch, EventLoop
+from meshproof.probes.agent.batch import DEFAULT_TIMEOUT, Batch, EventLoop
 from meshproof.probes.agent.dns_messages import build_dns_query, parse_dns_response
 from meshproof.probes.agent.dns_probes import DnsBatch, DnsOverTcp
 from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 from meshproof.probes.agent.tcp import TcpBatch
+from meshproof.probes.messages import (
+    BatchSpec,
+    DnsAnswer,
+    DnsMessage,
+    DnsRequest,
+    DnsResult,
+    Lookup,
+    ResolveRequest,
+    ResolveResult,
+)
 
 RESOLV_CONF = "/etc/resolv.conf"
 
@@ -65,7 +75,7 @@ class TcpQueryBatch(TcpBatch):
         self.close_probe(fd, DROPPED, detail="no answer within %g s" % self.timeout)
 
 
-def dns(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def dns(operation: DnsRequest, deadline: float) -> DnsResult:
     """Send `queries`, [[address, port, name, type, "udp" or "tcp"], ...], with a batch's `timeout`, `tries`, `source`.
 
     Returns `answers` in the same order: `outcome`, `detail`, `sends`, `seconds` and the keys of `parse_dns_response`.
@@ -74,23 +84,33 @@ def dns(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     batches: dict[str, Batch] = {}
     positions: list[tuple[str, int]] = []
     for protocol in ("udp", "tcp"):
-        spec = dict(operation, kind=protocol, targets=[row for row in queries if row[4] == protocol])
+        targets: list[Any] = [row for row in queries if row[4] == protocol]  # these batches also read the record type
+        spec: BatchSpec = {
+            "kind": protocol,
+            "targets": targets,
+            "timeout": operation.get("timeout", DEFAULT_TIMEOUT),
+            "tries": operation.get("tries", 1),
+            "source": operation.get("source"),
+        }
         batches[protocol] = UdpQueryBatch(spec) if protocol == "udp" else TcpQueryBatch(spec, DnsQueryExchange())
     counts = {"udp": 0, "tcp": 0}
     for query in queries:
         positions.append((query[4], counts[query[4]]))
         counts[query[4]] += 1
     EventLoop().run([batch for batch in batches.values() if batch.targets], deadline)
-    responses = []
+    responses: list[DnsAnswer] = []
     for protocol, index in positions:
         batch = batches[protocol]
-        response = batch.columns["answer"][index] or {"seconds": batch.timeout}
+        unanswered: DnsMessage = {"seconds": batch.timeout}
+        response: DnsMessage = batch.columns["answer"][index] or unanswered
         outcome, detail = batch.outcome[index] or INCONCLUSIVE, batch.columns["detail"][index] or ""
-        responses.append(dict(response, outcome=outcome, detail=detail, sends=batch.columns["sends"][index] or 1))
+        responses.append(
+            {**response, "outcome": outcome, "detail": detail, "sends": batch.columns["sends"][index] or 1}
+        )
     return {"answers": responses}
 
 
-def resolve(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def resolve(operation: ResolveRequest, deadline: float) -> ResolveResult:
     """Resolve `names` concurrently; return the result for each, and resolv.conf as `configuration`.
 
     getaddrinfo cannot be cancelled, so lookups that exceed `timeout` are abandoned.
@@ -98,24 +118,25 @@ def resolve(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     import threading  # slow to import and rarely needed
 
     names = operation["names"]
-    results: dict[str, dict[str, Any]] = {}
+    results: dict[str, Lookup] = {}
     until = min(deadline, time.monotonic() + operation.get("timeout", 10.0))
 
     def look_up(name: str) -> None:
         started = time.monotonic()
+        lookup: Lookup = {"addresses": [], "error": "", "seconds": 0.0}
         try:
             rows = socket.getaddrinfo(name, None, socket.AF_INET, socket.SOCK_STREAM)
-            response: dict[str, Any] = {"addresses": [row[4][0] for row in rows], "error": ""}
+            lookup["addresses"] = [str(row[4][0]) for row in rows]
         except OSError as error:
-            response = {"addresses": [], "error": error.strerror or str(error)}
-        results[name] = dict(response, seconds=time.monotonic() - started)
+            lookup["error"] = error.strerror or str(error)
+        results[name] = {**lookup, "seconds": time.monotonic() - started}
 
     threads = [threading.Thread(target=look_up, args=(name,), daemon=True) for name in dict.fromkeys(names)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(max(0.0, until - time.monotonic()))
-    timed_out = {"addresses": [], "error": "no answer in time", "seconds": operation.get("timeout", 10.0)}
+    timed_out: Lookup = {"addresses": [], "error": "no answer in time", "seconds": operation.get("timeout", 10.0)}
     try:
         with open(RESOLV_CONF, encoding="utf-8", errors="replace") as file:
             configuration = file.read()

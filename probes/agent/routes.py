@@ -7,19 +7,20 @@ from typing import Any, Iterable
 
 from meshproof.probes.agent.digests import reduce_rows
 from meshproof.probes.agent.netlink import kernel
+from meshproof.probes.messages import ForwardingTableRequest, ForwardingTableResult, KernelResult, Route, Rule
 
 MAIN_TABLE, LOCAL_TABLE = 254, 255
 FORWARDING_KINDS = ("unicast", "blackhole", "unreachable", "prohibit", "throw")
 
 
-def forwarding_table(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def forwarding_table(operation: ForwardingTableRequest, deadline: float) -> ForwardingTableResult:
     """Return the `links` and `addresses` of `kernel`, and as `rows` the `route_rows` of `table`, less those `known`."""
     tables = kernel(operation, deadline)
     rows = reduce_rows(route_rows(tables, operation["table"]), operation["known"])
     return {"links": tables["links"], "addresses": tables["addresses"], "rows": rows}
 
 
-def route_rows(tables: dict[str, Any], table: int | None) -> list[str]:
+def route_rows(tables: KernelResult, table: int | None) -> list[str]:
     """Return a line of JSON for each prefix in a result of `kernel`: of one table, or of all that are in use.
 
     A line is [prefix, [[kind, protocol, metric, hops], ...]], with the non-local routes in the kernel's order. A hop is
@@ -31,10 +32,10 @@ def route_rows(tables: dict[str, Any], table: int | None) -> list[str]:
     vteps = {(each["index"], each["mac"]): each["address"] for each in tables["forwarding"] if each["address"]}
 
     def resolve_hop(gateway: str | None, index: int, onlink: bool) -> list[Any]:
-        link = links.get(index, {})
-        endpoints = {"ipip": gateway, "vxlan": vteps.get((index, macs.get((index, gateway))))}
-        kind = link.get("kind", "")
-        return [gateway, link.get("name") or "#%d" % index, kind, onlink, endpoints.get(kind)]
+        link = links.get(index)
+        endpoints = {"ipip": gateway, "vxlan": vteps.get((index, macs.get((index, gateway or ""), "")))}
+        kind = link["kind"] if link else ""
+        return [gateway, link["name"] if link else "#%d" % index, kind, onlink, endpoints.get(kind)]
 
     by_prefix: dict[str, list[Any]] = {}
     for route in tables["routes"]:
@@ -46,7 +47,7 @@ def route_rows(tables: dict[str, Any], table: int | None) -> list[str]:
     return [json.dumps(row, separators=(",", ":")) for row in by_prefix.items()]
 
 
-def is_selected(route: dict[str, Any], rules: Iterable[dict[str, Any]]) -> bool:
+def is_selected(route: Route, rules: Iterable[Rule]) -> bool:
     """Return whether policy routing can use the route. A throw route only continues with the next rule."""
     if route["table"] == MAIN_TABLE:
         return True

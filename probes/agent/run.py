@@ -6,7 +6,7 @@ import json
 import resource
 import signal
 import time
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Callable
 
 from meshproof.probes.agent.authentication import authenticate
 from meshproof.probes.agent.background import check
@@ -31,11 +31,12 @@ from meshproof.probes.agent.sockets import CONTROL_TIMEOUT
 from meshproof.probes.agent.sysctl import read_files
 from meshproof.probes.agent.tls import tls
 from meshproof.probes.agent.transfer import transfer
+from meshproof.probes.messages import AgentRequest, AgentResult, Response, Target
 
 RESULT_MARK = b"\x1eRESULT "
 HARD_STOP = 2.0  # seconds of grace before SIGALRM terminates the agent
 
-OPERATIONS = {
+OPERATIONS: dict[str, Callable[[Any, float], Any]] = {
     "listen": listen,
     "counters": counters,
     "stop": stop,
@@ -68,7 +69,7 @@ OPERATIONS = {
 }
 
 
-def control_probe(control: Any) -> str:
+def control_probe(control: Target | None) -> str:
     """Probe the pod's own listener as a positive control; return the failure, or ""."""
     if control is None:
         return ""
@@ -80,16 +81,20 @@ def control_probe(control: Any) -> str:
     )
 
 
-def run(request: dict[str, Any]) -> dict[str, Any]:
-    """Run the operations between two control probes."""
+def run(request: AgentRequest) -> AgentResult:
+    """Run the operations between two control probes. Raises ValueError, before any has run, if one is unknown."""
+    for operation in request["operations"]:
+        if operation["op"] not in OPERATIONS:
+            raise ValueError("unknown operation %r: expected one of %s" % (operation["op"], ", ".join(OPERATIONS)))
     deadline = time.monotonic() + request["deadline"]
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     try:
-        if request.get("enter"):
-            enter_namespace(request["enter"])
+        if address := request.get("enter"):
+            enter_namespace(address)
     except OSError as error:  # no operation may run: its probes would come from the node
-        return {"control_failure": str(error), "operations": [{"error": str(error)}] * len(request["operations"])}
+        failure: Response = {"error": str(error)}
+        return {"control_failure": str(error), "operations": [failure] * len(request["operations"])}
     before = control_probe(request.get("control"))
     results = []
     for operation in request["operations"]:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
+from meshproof.probes.messages import ReadRequest, ReadResult
 
 MAX_FILE_SIZE = 1 << 16
 
 
-def read_files(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def read_files(operation: ReadRequest, _deadline: float) -> ReadResult:
     """Return the `contents` of `files`, up to 64 KiB each; None for an unreadable file."""
     contents: list[str | None] = []
     for path in operation["files"]:

@@ -21,6 +21,7 @@ from meshproof.probes.agent.outcomes import (
 )
 from meshproof.probes.agent.protocols import Exchange
 from meshproof.probes.agent.sockets import enable_error_queue, family_of
+from meshproof.probes.messages import BatchSpec
 
 RECV_SIZE = 1 << 11  # small, because each recv allocates a buffer of this size
 TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tcpi_total_retrans
@@ -31,7 +32,7 @@ class TcpBatch(Batch):
 
     protocol = 0  # the default for SOCK_STREAM
 
-    def __init__(self, spec: dict[str, Any], exchange: Exchange) -> None:
+    def __init__(self, spec: BatchSpec, exchange: Exchange) -> None:
         super().__init__(spec)
         self.exchange = exchange
         # By file descriptor, oldest first: all have the same timeout, so the first is the first to expire.

@@ -8,21 +8,22 @@ import socket
 import time
 from typing import Any
 
-from meshproof.probes.agent.outcomes import DROPPED, OPEN, classify_errno
+from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, classify_errno
 from meshproof.probes.agent.sockets import connect
+from meshproof.probes.messages import Handshake, HandshakesResult, HandshakeTarget, TlsRequest
 
 CONNECT_TIMEOUT = 3.0  # seconds; allows for a SYN retransmission, and the kernel of a busy server still replies
 
 TLS_CERTIFICATE = 11  # type of the handshake message (RFC 5246, 7.4.2; RFC 8446, 4.4.2)
 
 
-def tls(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def tls(operation: TlsRequest, deadline: float) -> HandshakesResult:
     """Run `handshake` concurrently for `targets`, with `timeout` and `alert_timeout`; return {"targets": [...]}."""
     import threading  # slow to import and rarely needed
 
-    results: list[dict[str, Any]] = [{} for _ in operation["targets"]]
+    results: list[Handshake] = [{"outcome": INCONCLUSIVE} for _ in operation["targets"]]
 
-    def attempt(index: int, target: dict[str, Any]) -> None:
+    def attempt(index: int, target: HandshakeTarget) -> None:
         results[index] = handshake(target, operation["timeout"], operation["alert_timeout"], deadline)
 
     threads = [threading.Thread(target=attempt, args=item) for item in enumerate(operation["targets"])]
@@ -33,7 +34,7 @@ def tls(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     return {"targets": results}
 
 
-def connect_target(target: dict[str, Any], timeout: float) -> tuple[socket.socket | None, dict[str, Any]]:
+def connect_target(target: HandshakeTarget, timeout: float) -> tuple[socket.socket | None, Handshake]:
     """Return a connected socket, or None, and the TCP outcome."""
     timeout = min(timeout, CONNECT_TIMEOUT)
     try:
@@ -45,7 +46,7 @@ def connect_target(target: dict[str, Any], timeout: float) -> tuple[socket.socke
         return None, {"outcome": outcome, "detail": detail}
 
 
-def handshake(target: dict[str, Any], timeout: float, alert_timeout: float, deadline: float) -> dict[str, Any]:
+def handshake(target: HandshakeTarget, timeout: float, alert_timeout: float, deadline: float) -> Handshake:
     """Connect, negotiate TLS and send a request.
 
     The target has `address`, `port`, `name` (SNI), `protocols` (ALPN) and optionally `certificate` and `key` (PEM),
@@ -88,7 +89,7 @@ def handshake(target: dict[str, Any], timeout: float, alert_timeout: float, dead
     return result
 
 
-def start_tls(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> Any:
+def start_tls(sock: Any, target: HandshakeTarget, certificates: list[bytes]) -> Any:
     """Wrap the socket in TLS and append the server's chain to `certificates`. Verify it only if the target has `ca`."""
     import ssl
 
@@ -118,7 +119,7 @@ def start_tls(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> A
         # ssl loads keys only from files; a memfd keeps the key off the disk.
         memfd = os.memfd_create("certificate")
         try:
-            os.write(memfd, (target["certificate"] + target["key"]).encode("ascii"))
+            os.write(memfd, ("%s%s" % (target["certificate"], target["key"])).encode("ascii"))
             context.load_cert_chain("/proc/self/fd/%d" % memfd)
         finally:
             os.close(memfd)

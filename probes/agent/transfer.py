@@ -6,7 +6,6 @@ import select
 import socket
 import struct
 import time
-from typing import Any
 
 from meshproof.probes.agent.flows import tcp_state
 from meshproof.probes.agent.linux import RESET_ON_CLOSE, SO_MAX_PACING_RATE
@@ -14,6 +13,7 @@ from meshproof.probes.agent.outcomes import OPEN
 from meshproof.probes.agent.protocols import check_greeting
 from meshproof.probes.agent.scheduling import SchedulingDelay
 from meshproof.probes.agent.sockets import CONTROL_TIMEOUT, connect
+from meshproof.probes.messages import TransferRequest, TransferResult, TransferRound
 
 PROGRESS_TICK = 0.02  # seconds; ACKs raise no event, so TCP_INFO is polled
 SLOW_ROUNDS = 2
@@ -22,12 +22,12 @@ JIFFY = 0.005  # seconds; about the resolution of the kernel's busy time
 TCP_INFO_BYTES_ACKED = 120  # byte offset in struct tcp_info
 
 
-def transfer(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def transfer(operation: TransferRequest, deadline: float) -> TransferResult:
     """Repeat `transfer_once` until its rate reaches `goal`, at most `rounds` times. Raises OSError.
 
     Load can only slow a transfer down, so the best one counts. `SLOW_ROUNDS` suffice if load explains none of them.
     """
-    rounds: list[dict[str, Any]] = []
+    rounds: list[TransferRound] = []
     goal = operation.get("goal") or float("inf")
     while len(rounds) < operation["rounds"] and all(result["rate"] < goal for result in rounds):
         if len(rounds) >= SLOW_ROUNDS and all(result["ceiling"] < goal for result in rounds):
@@ -36,7 +36,7 @@ def transfer(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     return {"rounds": rounds}
 
 
-def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def transfer_once(operation: TransferRequest, deadline: float) -> TransferRound:
     """Send `bytes` to `target`, [address, port, identity], for at most `seconds` or until `stall_timeout`.
 
     Returns the `bytes` delivered, `seconds`, `retransmits` and the longest `stall`. If the transfer ends before the

@@ -25,6 +25,7 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy import flows as sending
 from meshproof.probes.observers.policy import pods as test_pods
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
@@ -261,8 +262,8 @@ class FlowProber:
         search = () if name.endswith(".") else (f"{namespace}.svc.{domain}", f"svc.{domain}", domain)
         names = [*(f"{name}.{each}" for each in search), name.rstrip(".")]
         for timeout, kinds in ((sending.TIMEOUT_S, ["A"]), (2 * sending.TIMEOUT_S, ["AAAA", "A"])):  # repeats a failure
-            queries = [[str(region.resolver), DNS_PORT, each, kind, "udp"] for kind in kinds for each in names]
-            operation = {"op": "dns", "queries": queries, "timeout": timeout, "tries": sending.TRIES}
+            queries = [(str(region.resolver), DNS_PORT, each, kind, "udp") for kind in kinds for each in names]
+            operation = ops.dns(queries=queries, timeout=timeout, tries=sending.TRIES)
             answers = run_operation(self._clusters.cluster(region.name), source.pod, operation)["answers"]
             for answer in answers:
                 if addresses := {value for _, kind, _, value in answer.get("answers", ()) if kind == "A"}:
@@ -324,7 +325,7 @@ class FlowProber:
             host, remote = hosts[self._node(path[0])], hosts.get(self._node(path[1]))
             addresses = [self._endpoints[path[1]].participant.address]
             addresses += [remote.address] if remote and remote.address and remote != host else []
-            operation = {"op": "route_get", "lookups": [[None, str(each), path[2]] for each in addresses]}
+            operation = ops.route_get(lookups=[(None, str(each), path[2]) for each in addresses])
             return NodeRoute(*path, *run_operation(cluster, host, operation)["routes"])
 
         paths = [(a, b, each.port) for each in trials for a, b in permutations((each.source, each.target))]

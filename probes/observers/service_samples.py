@@ -7,14 +7,16 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 from ipaddress import IPv4Address
-from typing import Any
 
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome, SampleKind, ServiceSample
-from meshproof.probes.runtime.agent_client import Operation, column, run_operation
+from meshproof.probes.messages import BatchResult, BatchSpec, ProbeResult
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 3.0
@@ -57,7 +59,9 @@ def sample_services(
     return tuple(samples), gaps
 
 
-def sample_paths(agent: Callable[[Operation], dict[str, Any]], paths: Sequence[ServicePath]) -> list[ServiceSample]:
+def sample_paths(
+    agent: Callable[[Operation[ProbeResult]], ProbeResult], paths: Sequence[ServicePath]
+) -> list[ServiceSample]:
     """Sample each path of one node and, after a failure, again. Raises ProbeError.
 
     The second round has twice the flows, and waits twice as long, to tell a lost request from a busy server.
@@ -66,7 +70,7 @@ def sample_paths(agent: Callable[[Operation], dict[str, Any]], paths: Sequence[S
     for factor in (1, 2):
         flows = [path for path in paths for _ in range(FLOWS[path.sample.kind] * factor)]
         batches = [_batch(path, factor * TIMEOUT_S) for path in flows]
-        results = agent({"op": "probe", "batches": batches})["batches"] if flows else ()
+        results = agent(ops.probe(batches=batches))["batches"] if flows else ()
         errors: defaultdict[ServicePath, list[str]] = defaultdict(list)
         for path, result in zip(flows, results, strict=True):
             errors[path] += _errors(path, result)
@@ -79,12 +83,12 @@ def sample_paths(agent: Callable[[Operation], dict[str, Any]], paths: Sequence[S
     return list(samples.values())
 
 
-def _batch(path: ServicePath, timeout: float) -> dict[str, Any]:
-    targets = [[str(path.address), path.port, path.name.replace("*", secrets.token_hex(4))] for _ in range(REQUESTS)]
-    return {"kind": path.batch, "targets": targets, "window": 1, "max_failures": 1, "timeout": timeout}
+def _batch(path: ServicePath, timeout: float) -> BatchSpec:
+    targets = [(str(path.address), path.port, path.name.replace("*", secrets.token_hex(4))) for _ in range(REQUESTS)]
+    return BatchSpec(kind=path.batch, targets=targets, window=1, max_failures=1, timeout=timeout)
 
 
-def _errors(path: ServicePath, result: dict[str, Any]) -> list[str]:
+def _errors(path: ServicePath, result: BatchResult) -> list[str]:
     """Return "" or the error for each request that was sent."""
     valid = DEFINITIVE_RCODES if path.sample.zone else ("NOERROR", "")
     answers = ((answer or "").partition(" ")[0] for answer in column(result, "answer"))

@@ -35,6 +35,8 @@ It reads unbuffered, because requests follow the program.
 
 COMMAND = ["python3", "-I", "-S", "-c", BOOT]
 
+_TYPE_IMPORT = re.compile(r"^from (typing|meshproof\.probes\.messages) import (\([^)]*\)|.*)", re.MULTILINE)
+
 _MARSHAL_VERSION = 4
 """What every supported Python can read."""
 
@@ -45,7 +47,7 @@ _COMPILE_LOCK = Lock()
 def agent_modules(entry: str = AGENT) -> dict[str, str]:
     """Return the source of a module and of all that it imports with `from meshproof...`, by name. Packages are empty.
 
-    Imports from `typing` are blanked: that module is slow to import, and annotations are never evaluated.
+    Imports from `typing` and `messages` are blanked: they are slow to import, and annotations are never evaluated.
     """
     modules, pending = dict[str, str](), [entry]
     while pending:
@@ -53,8 +55,8 @@ def agent_modules(entry: str = AGENT) -> dict[str, str]:
             parts = name.split(".")
             text = Path(__file__).parents[2].joinpath(*parts[1:]).with_suffix(".py").read_text("utf-8")
             modules |= {".".join(parts[:length]): "" for length in range(1, len(parts))}
-            modules[name] = re.sub(r"(?m)^from typing import .*", "", text)
-            pending += re.findall(r"(?m)^ *from (meshproof\S+) import", text)
+            modules[name] = _TYPE_IMPORT.sub(lambda match: "\n" * match[0].count("\n"), text)
+            pending += re.findall(r"(?m)^ *from (meshproof\S+) import", modules[name])
     return modules
 
 

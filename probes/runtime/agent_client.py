@@ -6,17 +6,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeVar, cast
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.kube.exec import ExecResult, StdoutHandler
 from meshproof.kube.retries import RequestPolicy
 from meshproof.logs import log_unparsed, timed
+from meshproof.probes.messages import AgentRequest, AgentResult, BatchResult, ColumnName, Response
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_bundle import COMMAND, agent_program, framed
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
 
-Operation: TypeAlias = dict[str, Any]
+Result = TypeVar("Result")
 
 SIGNALLED = 128
 """Exit codes above this one mean that a signal ended the process."""
@@ -63,7 +66,7 @@ class AgentRun:
         retries: the number of exec retries.
     """
 
-    operations: tuple[dict[str, Any], ...]
+    operations: tuple[Response, ...]
     control_failure: str
     retries: int
 
@@ -72,7 +75,7 @@ def run_agent(
     cluster: CommandExecutor,
     namespace: str,
     pod: str,
-    operations: list[Operation],
+    operations: list[Operation[object]],
     *,
     within: timedelta | None = None,
     control: tuple[str, int, str] | None = None,
@@ -92,7 +95,12 @@ def run_agent(
         DeadlineExceeded: no result arrived in time.
     """
     within = within or cluster.policy.timeout
-    request = {"deadline": within.total_seconds(), "control": control, "enter": enter, "operations": operations}
+    request: AgentRequest = {
+        "deadline": within.total_seconds(),
+        "control": control,
+        "enter": enter,
+        "operations": operations,
+    }
     payload = framed(json.dumps(request).encode("ascii"))
     handler = reply_with_time if any(operation["op"] == "clock" for operation in operations) else on_stdout
     options: dict[str, Any] = {"on_stdout": handler} if handler else {}
@@ -106,7 +114,7 @@ def run_agent(
         execute = partial(cluster.exec, namespace, pod, COMMAND, stdin=agent_program() + payload)
     attempts = 0
 
-    def attempt() -> dict[str, Any]:
+    def attempt() -> AgentResult:
         nonlocal attempts
         attempts += 1
         return read_result(pod, execute(within=within, **options))
@@ -121,7 +129,7 @@ def run_agent(
 
 
 def run_probe(
-    cluster: CommandExecutor, pod: ProbePod, operations: list[Operation], *, within: timedelta | None = None
+    cluster: CommandExecutor, pod: ProbePod, operations: list[Operation[object]], *, within: timedelta | None = None
 ) -> AgentRun:
     """Run operations in a probe pod, with its own listener as the positive control.
 
@@ -137,20 +145,22 @@ def run_probe(
 
 
 def run_operation(
-    cluster: CommandExecutor, pod: ProbePod, operation: Operation, *, within: timedelta | None = None
-) -> dict[str, Any]:
+    cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
+) -> Result:
     """Return the result of one operation. Raises ProbeError as `run_probe`, or if the operation fails."""
-    return _checked(pod, run_probe(cluster, pod, [operation], within=within))
+    return cast(Result, _checked(pod, run_probe(cluster, pod, [operation], within=within)))
 
 
 def run_without_control(
-    cluster: CommandExecutor, pod: ProbePod, operation: Operation, *, within: timedelta | None = None
-) -> dict[str, Any]:
+    cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
+) -> Result:
     """Like `run_operation`, for an operation that needs no positive control, or that starts the pod's listeners."""
-    return _checked(pod, run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters))
+    return cast(
+        Result, _checked(pod, run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters))
+    )
 
 
-def _checked(pod: ProbePod, run: AgentRun) -> dict[str, Any]:
+def _checked(pod: ProbePod, run: AgentRun) -> Response:
     result = run.operations[0]
     if "error" in result:
         raise ProbeError(f"{pod.identity}: {result['error']}")
@@ -162,7 +172,7 @@ def reply_with_time(output: bytes) -> bytes:
     return b"%.6f\n" % time.time() if CLOCK_MARK in output else b""
 
 
-def read_result(pod: str, completed: ExecResult) -> dict[str, Any]:
+def read_result(pod: str, completed: ExecResult) -> AgentResult:
     """Parse the last result on stdout. Raises ExecFailed if it is missing or truncated, AgentCrashed after an error."""
     stderr = completed.stderr[-800:].decode("utf-8", "replace").strip()
     if completed.exit_code:
@@ -175,11 +185,11 @@ def read_result(pod: str, completed: ExecResult) -> dict[str, Any]:
         raise ExecFailed(f"{pod}: the agent exited without a result: {stderr or 'no error output'}")
     if len(body) < int(size):
         raise ExecFailed(f"{pod}: the result is truncated ({len(body)} of {int(size)} bytes)")
-    result: dict[str, Any] = json.loads(body[: int(size)])
+    result: AgentResult = json.loads(body[: int(size)])
     return result
 
 
-def column(batch: dict[str, Any], name: str) -> list[Any]:
+def column(batch: BatchResult, name: ColumnName) -> list[Any]:
     """Decode a column of a batch result into one value per probe."""
     encoded = batch["columns"][name]
     values, index = encoded["values"], encoded["index"]
@@ -201,14 +211,15 @@ def start_port_listeners(
     Raises:
         ProbeError: the agent failed, or none of the requested TCP ports could be bound.
     """
-    operation: Operation = {
-        "op": "listen_ports",
-        "name": f"{pod.listener_name}-{name}",
-        "identity": pod.identity,
-        "address": str(pod.ip),
-        **{protocol: list(numbers) for protocol, numbers in ports.items()},
-        "lifetime": ttl.total_seconds(),
-    }
+    operation = ops.listen_ports(
+        name=f"{pod.listener_name}-{name}",
+        identity=pod.identity,
+        address=str(pod.ip),
+        tcp=list(ports.get("tcp", ())),
+        udp=list(ports.get("udp", ())),
+        sctp=list(ports.get("sctp", ())),
+        lifetime=ttl.total_seconds(),
+    )
     result = run_without_control(cluster, pod, operation)
     if ports.get("tcp") and not result["ports"]["tcp"]:
         raise ProbeError(f"{pod.identity}: no listener could be started: {next(iter(result['failed'].values()), '')}")

@@ -28,7 +28,8 @@ from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import NodeKey
 from meshproof.polling import poll
-from meshproof.probes.runtime.agent_client import Operation, run_without_control
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import run_without_control
 from meshproof.probes.runtime.clusters import Clusters, region_pool
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
@@ -444,16 +445,15 @@ def start_when_ready(
 
 
 def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> ProbePod:
-    operation: Operation = {
-        "op": "listen",
-        "name": pod.listener_name,
-        "identity": pod.identity,
-        "address": str(pod.address),
-        "tcp": [TCP_PORT],
-        "udp": [UDP_PORT],
-        "sink": [SINK_PORT],
-        "lifetime": ttl.total_seconds(),
-    }
+    operation = ops.listen(
+        name=pod.listener_name,
+        identity=pod.identity,
+        address=str(pod.address),
+        tcp=[TCP_PORT],
+        udp=[UDP_PORT],
+        sink=[SINK_PORT],
+        lifetime=ttl.total_seconds(),
+    )
     result = run_without_control(cluster, pod, operation)
     ports = {kind: bound[0] for kind, bound in result["ports"].items()}
     return replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"])

@@ -24,7 +24,8 @@ from meshproof.kube.retries import RequestPolicy
 from meshproof.logs import timed
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.fleet import Fleet, VantageKind, VantagePoint
-from meshproof.probes.runtime.agent_client import AgentRun, Operation, run_agent
+from meshproof.probes.runtime.agent_client import AgentRun, run_agent
+from meshproof.probes.runtime.ops import Operation
 
 SSH = "ssh"
 SSH_FAILED = 255
@@ -127,7 +128,7 @@ def _run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes, within: 
 
 
 def run_agent_at(
-    vantage_point: VantagePoint, operations: list[Operation], *, within: timedelta | None = None
+    vantage_point: VantagePoint, operations: list[Operation[object]], *, within: timedelta | None = None
 ) -> AgentRun:
     """Run agent operations at a vantage point, which needs python3. Raises as `run_agent`.
 

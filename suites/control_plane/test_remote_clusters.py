@@ -376,7 +376,8 @@ def delete_backend(
     if failed_before:
         churn.remark("connections to the Service already failed before the deletion, so they were not verified")
         return
-    subject, cause = "failing connections to the global test Service", "the datapath still uses the deleted backend"
+    subject = Subject("failing connections to the global test Service", RegionRef(pod.region))
+    cause = "the datapath still uses the deleted backend"
     churn.await_convergence(subject, observers, fails, appears=False, budget=budget, cause=cause, since=deleted_at)
 
 

@@ -310,7 +310,7 @@ def unobserved_windows(outage: Outage, region: str) -> list[tuple[float, float]]
     if since is None or until is None or (region in outage.regions and outage.mode in _ACCESS_LOSS_MODES):
         return []
     received = [path.delayed[1] if path.delayed else path.at for path in outage.paths if path.source == region]
-    if not received and not any(gap.region == region and gap.concerns("paths") for gap in outage.gaps):
+    if not received and not any(gap.region == region for gap in outage.gaps_in("paths")):
         return []  # the region has no monitor
     received += (op.completed for op in outage.operations if op.region == region and not is_error(op))
     times = [since, *sorted(at for at in received if since < at < until), until]

@@ -21,6 +21,7 @@ from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.formation.workloads import read_pods
 from meshproof.probes.observers.routing.kernel import routed_prefixes
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -198,14 +199,13 @@ class ProbeMonitor:
         targets = [pod for other, pod in self._pods.items() if other != region]
         server = str(plan.region(region).resolver)
         names = {other.name: headless_name(plan, other.name) for other in plan.regions}
-        operation = {
-            "op": "watch",
-            "targets": [pod.control for pod in targets],
-            "interval": CONNECT_INTERVAL.total_seconds(),
-            "timeout": CONNECT_TIMEOUT.total_seconds(),
-            "names": [(server, DNS_PORT, name) for name in names.values()],
-            "dns_every": ROUNDS_PER_DNS_QUERY,
-        }
+        operation = ops.watch(
+            targets=[pod.control for pod in targets],
+            interval=CONNECT_INTERVAL.total_seconds(),
+            timeout=CONNECT_TIMEOUT.total_seconds(),
+            names=[(server, DNS_PORT, name) for name in names.values()],
+            dns_every=ROUNDS_PER_DNS_QUERY,
+        )
         parser = WatchParser(region, [pod.region for pod in targets], list(names), self._stopped, self._samples)
         run_agent(
             self._clusters.cluster(region), pod.namespace, pod.name, [operation], within=WATCH_TIMEOUT, on_stdout=parser

@@ -13,7 +13,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from ipaddress import IPv4Address
-from typing import Any
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -33,6 +32,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan, mesh_name
+from meshproof.probes.messages import Handshake, HandshakesResult
 from meshproof.probes.observers.calico.services import FEDERATED, observe_services
 from meshproof.probes.observers.control_plane.global_service import (
     GlobalTestService,
@@ -379,7 +379,7 @@ def _probe_tls(
         others = (other.name for other in plan.others(region) if other.name in views)
         return [(name, views[name].api_addresses[0]) for name in others if views[name].api_addresses]
 
-    def run(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
+    def run(cluster: Cluster, pod: ProbePod) -> HandshakesResult:
         tls_targets = [
             TlsTarget(address, API_SERVER_PORT, str(address), request=request, protocols=("http/1.1",), **options)
             for _, address in targets(pod.region)
@@ -414,7 +414,7 @@ def verify_api_certificate(
     region: str,
     seen_from: str,
     address: IPv4Address,
-    handshake: Mapping[str, Any],
+    handshake: Handshake,
     ca_bundle: str,
     link: RemoteCluster | None,
 ) -> DatastoreCertificate:

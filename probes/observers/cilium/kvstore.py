@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from ipaddress import IPv4Address
-from typing import Any
 
 from meshproof.analysis.parsers.cilium import KvstoreEntries, count_kvstore_entries, without_logs
 from meshproof.kube.cluster import Cluster
@@ -29,6 +28,7 @@ from meshproof.model.facts import (
     ProbeOutcome,
 )
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
+from meshproof.probes.messages import Handshake
 from meshproof.probes.observers.cilium.api import TIMED_OUT, CliOutput, query_agent
 from meshproof.probes.observers.cilium.settings import KvstoreConfig
 from meshproof.probes.observers.control_plane.global_service import first_pods
@@ -280,7 +280,7 @@ def _probe_tls(
     trials: list[AccessTrial] = []
     gaps: list[Gap] = []
 
-    def attempt(cluster: Cluster, pod: ProbePod) -> list[tuple[_Target, CredentialKind, dict[str, Any]]]:
+    def attempt(cluster: Cluster, pod: ProbePod) -> list[tuple[_Target, CredentialKind, Handshake]]:
         attempts = [
             (target, kind, _tls_target(target, address, kind, untrusted))
             for target, address in _open_targets(pod, targets[pod.region], opened)
@@ -321,7 +321,7 @@ def _tls_target(target: _Target, address: IPv4Address, kind: CredentialKind, unt
     return TlsTarget(address, fact.port, fact.host, plain, untrusted if kind is CredentialKind.UNTRUSTED else None)
 
 
-def verify_kvstore_certificate(region: str, setting: KvstoreConfig, handshake: dict[str, Any]) -> DatastoreCertificate:
+def verify_kvstore_certificate(region: str, setting: KvstoreConfig, handshake: Handshake) -> DatastoreCertificate:
     """Verify the certificate in a TLS probe result against the CAs and host name of a remote configuration."""
     host, seen_from = setting.fact.host, setting.fact.region
     if setting.ca_bundle is None:

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from ipaddress import IPv4Address
-from typing import Any
 
 from tenacity import wait_exponential
 
@@ -17,6 +16,8 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
 from meshproof.model.plan import Cni, mesh_name
 from meshproof.polling import poll
+from meshproof.probes.messages import BatchResult, BatchSpec
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
@@ -70,11 +71,11 @@ class GlobalTestService:
         """Return the backend addresses on the node of `source`. Raises ProbeError."""
         return self.kind.backends(cluster, source, self.objects[source.region][0])
 
-    def connections(self, source: ProbePod, backends: Sequence[ProbePod]) -> dict[str, Any]:
+    def connections(self, source: ProbePod, backends: Sequence[ProbePod]) -> BatchSpec:
         """Build a probe batch with enough connections to the ClusterIP to reach backends in every region."""
         spec = self.objects[source.region][0]["spec"]
-        target = [spec["clusterIP"], spec["ports"][0]["port"], ""]
-        return {"kind": "tcp", "targets": [target] * connections_needed(backends), "timeout": TIMEOUT_S}
+        target = (spec["clusterIP"], spec["ports"][0]["port"], "")
+        return BatchSpec(kind="tcp", targets=[target] * connections_needed(backends), timeout=TIMEOUT_S)
 
 
 def create_global_service(
@@ -189,8 +190,8 @@ def _connect(
 ) -> LoadBalancingTrial:
     """Connect to the Service and, as a control, directly to one backend per region. Raises ProbeError."""
     peers = list({pod.region: pod for pod in backends}.values())
-    control = {"kind": "tcp", "targets": [list(peer.control) for peer in peers], "timeout": TIMEOUT_S}
-    operation = {"op": "probe", "batches": [service.connections(source, backends), control]}
+    control = BatchSpec(kind="tcp", targets=[peer.control for peer in peers], timeout=TIMEOUT_S)
+    operation = ops.probe(batches=[service.connections(source, backends), control])
     balanced, direct = run_operation(cluster, source, operation)["batches"]
     regions = [(response or "").partition("/")[0] for response in column(balanced, "answer")]
     errors = connection_errors(balanced)
@@ -206,7 +207,7 @@ def _connect(
     )
 
 
-def connection_errors(batch: dict[str, Any]) -> list[str]:
+def connection_errors(batch: BatchResult) -> list[str]:
     """Return the error of each connection in a batch result that received no response."""
     outcomes = zip(column(batch, "answer"), column(batch, "detail"), strict=True)
     return [detail or "" for response, detail in outcomes if not response]

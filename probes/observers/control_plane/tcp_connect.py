@@ -3,7 +3,6 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
-from typing import Any
 
 from meshproof.kube.cluster import Cluster
 from meshproof.model.facts import DatastoreProbe, Gap, ProbeOutcome
@@ -14,7 +13,9 @@ from meshproof.model.sampling import (
     choose_sample,
     select_pairs,
 )
+from meshproof.probes.messages import BatchSpec, ProbeResult
 from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -59,10 +60,10 @@ def probe_datastores(
         uncovered = [region for region in endpoints if endpoints[region] and region not in covered]
         gaps += (Gap(region, "connections from its nodes", "no host-network probe pod", PARTS) for region in uncovered)
 
-    def connect(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
-        targets = [[str(target.address), target.port, ""] for target in chosen[pod.region, pod.node]]
-        batch = {"kind": "connect", "targets": targets, "timeout": CONNECT_TIMEOUT_S}
-        return run_operation(cluster, pod, {"op": "probe", "batches": [batch]})
+    def connect(cluster: Cluster, pod: ProbePod) -> ProbeResult:
+        targets = [(str(target.address), target.port, "") for target in chosen[pod.region, pod.node]]
+        batch = BatchSpec(kind="connect", targets=targets, timeout=CONNECT_TIMEOUT_S)
+        return run_operation(cluster, pod, ops.probe(batches=[batch]))
 
     results = clusters.each(hosts, lambda pod: pod.region, connect)
     for pod, run in node_results(results, gaps, "connections to other clusters", PARTS):

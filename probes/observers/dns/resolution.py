@@ -41,6 +41,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.gap import Repetition
 from meshproof.model.fleet import Capability, VantageKind
 from meshproof.model.plan import Plan
+from meshproof.probes.messages import DnsAnswer, Query
 from meshproof.probes.observers.dns.discovery import (
     ClusterDns,
     corefile_rules,
@@ -56,6 +57,7 @@ from meshproof.probes.observers.inventory import balancer_addresses, read_node
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.observers.underlay.nodes import public_nodes
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
@@ -117,9 +119,9 @@ class DnsQuery:
     protocol: ProbeProtocol = ProbeProtocol.UDP
 
     @property
-    def spec(self) -> list[Any]:
+    def spec(self) -> Query:
         """The query in the agent's format."""
-        return [str(self.server), self.port, self.name, self.kind, self.protocol.value]
+        return (str(self.server), self.port, self.name, self.kind, self.protocol.value)
 
 
 @dataclass(frozen=True)
@@ -399,7 +401,7 @@ def send_queries(
     Raises:
         ProbeError: the agent or its positive control failed.
     """
-    operation = {"op": "dns", "queries": [each.spec for each in queries], "timeout": timeout, "tries": TRIES}
+    operation = ops.dns(queries=[each.spec for each in queries], timeout=timeout, tries=TRIES)
     responses = run_operation(cluster, pod, operation)["answers"]
     return [read_dns_response(pod, each, result) for each, result in zip(queries, responses, strict=True)]
 
@@ -546,11 +548,11 @@ def _foreign_owner(name: str, answers: Sequence[Sequence[Any]]) -> str:
     return next((owner for owner, *_ in answers if owner.lower() not in valid), "")
 
 
-def read_dns_response(pod: ProbePod, query: DnsQuery, result: Mapping[str, Any]) -> DnsResponse:
+def read_dns_response(pod: ProbePod, query: DnsQuery, result: DnsAnswer) -> DnsResponse:
     """Convert the agent's result for a query."""
     if owner := _foreign_owner(query.name, result.get("answers", ())):
         detail = f"the record is for {owner}: a rewrite rule may lack `answer auto`"
-        result = {**result, "answers": (), "additional": (), "detail": detail}
+        result = {**result, "answers": [], "additional": [], "detail": detail}
     records = [*result.get("answers", ()), *(result.get("additional", ()) if query.kind == "SRV" else ())]
     addresses = [address for _, kind, _, value in records if kind == "A" and (address := parse_ipv4(value))]
     services = [value.split() for _, kind, _, value in result.get("answers", ()) if kind == "SRV"]
@@ -658,25 +660,23 @@ def _query_from_internet(
         return (), ()
     targets, gaps = outside_targets(clusters.networks(), by_region)
     queries = [
-        [str(address), port, clusters.fleet.plan.region(region).api_service_name, "A", protocol.value]
+        (str(address), port, clusters.fleet.plan.region(region).api_service_name, "A", protocol.value)
         for region, address, port in targets
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP)
     ]
-    operation: dict[str, Any] = {
-        "op": "dns",
-        "queries": queries,
-        "timeout": OUTSIDE_TIMEOUT_S,
-        "tries": TRIES,
-    }
-    if vantages[0].address is not None:
-        operation["source"] = str(vantages[0].address)
+    operation = ops.dns(
+        queries=queries,
+        timeout=OUTSIDE_TIMEOUT_S,
+        tries=TRIES,
+        source=str(vantages[0].address) if vantages[0].address else None,
+    )
     try:
         (result,) = run_agent_at(vantages[0], [operation]).operations
         if "error" in result:
             raise ProbeError(f"{vantages[0].name}: {result['error']}")
     except ProbeError as error:
         return (), (Gap.of("", f"DNS queries from {vantages[0].name}", error, ("outside",)),)
-    outcomes = [ProbeOutcome(response["outcome"]) for response in result["answers"]]
+    outcomes = [ProbeOutcome(response["outcome"]) for response in ops.dns.result(result)["answers"]]
     rows = [target for target in targets for _ in range(2)]
     return tuple((*row, outcome) for row, outcome in zip(rows, outcomes, strict=True)), tuple(gaps)
 

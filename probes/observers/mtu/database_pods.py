@@ -11,6 +11,7 @@ from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.fleet import Capability
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.reachability.database import AGENT_TIMEOUT, exchange_payloads
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -51,11 +52,11 @@ def _measure(
     if host is None or pod.address is None:
         raise ProbeError(f"no probe pod on node {pod.node} may enter it")
     inside, database = host.inside(pod.name, pod.address), database_of(clusters.fleet.plan)
-    read = {"op": "link_mtus", "address": str(peers[0].address)}
+    read = ops.link_mtus(address=str(peers[0].address))
     in_pod, on_node = (run_operation(cluster, each, read, within=AGENT_TIMEOUT) for each in (inside, host))
     if in_pod["interface_mtu"] is None:
         raise ProbeError(in_pod["detail"])
-    node_ends = (tuple(on_node["links"][str(index)]) for index in in_pod["peers"] if str(index) in on_node["links"])
+    node_ends = ((name, mtu) for index, (name, mtu) in on_node["links"].items() if int(index) in in_pod["peers"])
     exchanges = exchange_payloads(cluster, inside, database, [(peer, database.sql_port) for peer in peers])
     return DatabasePodMtu(
         pod.region, pod.node, pod.name, in_pod["interface_mtu"], in_pod["route_mtu"], next(node_ends, None), exchanges

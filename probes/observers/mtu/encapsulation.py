@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from ipaddress import IPv4Address
 from itertools import combinations
-from typing import Any, TypeAlias
+from typing import TypeAlias, TypeVar
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -38,19 +38,23 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.encapsulation import EncryptionCapture
 from meshproof.model.fleet import Capability, Fleet, VantageKind, VantagePoint
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import Encapsulation, Encryption
 from meshproof.model.sampling import (
     choose_sample,
     select_pairs,
 )
+from meshproof.probes.messages import BatchSpec, BpfProgram, CaptureState, Link, Response
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.observers.mtu.capture import capture_filter, ciphertext_filter, dissect, encode_pcap
 from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.routing.kernel import READ_DEVICES
 from meshproof.probes.observers.underlay.nodes import public_nodes
-from meshproof.probes.runtime.agent_client import Operation, column, run_probe
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column, run_probe
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbePod, ProbeSet, first_on_each_node
 from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
@@ -80,7 +84,8 @@ MARK_PREFIX = b"mark "
 BEFORE, AFTER, EXTERNAL = "before", "after", "external"
 
 AgentHost: TypeAlias = ProbePod | VantagePoint
-AgentResponses: TypeAlias = dict[AgentHost, tuple[dict[str, Any], ...] | ProbeError]
+Result = TypeVar("Result")
+AgentResponses: TypeAlias = dict[AgentHost, tuple[Response, ...] | ProbeError]
 
 
 def crafting_skip_reason(fleet: Fleet) -> str:
@@ -159,8 +164,8 @@ class _EncapsulationObserver:
         first_round = self._run({**self._probe_operations(pairs), **self._send_operations(injections, BEFORE)})
         send_errors = self._send_errors(first_round, injections)
         send_errors |= self._send_errors(self._run(self._send_operations(external, EXTERNAL)), external)
-        stop = {
-            location: [{"op": "stop", "name": self._capture_name}]
+        stop: dict[AgentHost, list[Operation[object]]] = {
+            location: [ops.stop_capture(name=self._capture_name)]
             for location, response in started.items()
             if self.may_capture and not isinstance(response, ProbeError) and "error" not in response[1]
         }
@@ -188,18 +193,18 @@ class _EncapsulationObserver:
             node_sample=self.sample,
         )
 
-    def _run(self, operations: Mapping[AgentHost, list[Operation]]) -> AgentResponses:
+    def _run(self, operations: Mapping[AgentHost, list[Operation[object]]]) -> AgentResponses:
         """Run each host's agent operations concurrently."""
         vantages = [location for location in operations if isinstance(location, VantagePoint)]
         pods = [location for location in operations if isinstance(location, ProbePod)]
 
-        def at_vantage(vantage: VantagePoint) -> tuple[dict[str, Any], ...] | ProbeError:
+        def at_vantage(vantage: VantagePoint) -> tuple[Response, ...] | ProbeError:
             try:
                 return run_agent_at(vantage, operations[vantage]).operations
             except ProbeError as error:
                 return error
 
-        def in_pod(cluster: Cluster, pod: ProbePod) -> tuple[dict[str, Any], ...] | ProbeError:
+        def in_pod(cluster: Cluster, pod: ProbePod) -> tuple[Response, ...] | ProbeError:
             return run_probe(cluster, pod, operations[pod]).operations
 
         with ThreadPoolExecutor(max_workers=max(1, len(vantages)), thread_name_prefix="encapsulation") as pool:
@@ -218,37 +223,34 @@ class _EncapsulationObserver:
     def _capture_name(self) -> str:
         return f"capture-{self.token}"
 
-    def _capture_operations(self, location: AgentHost) -> list[Operation]:
+    def _capture_operations(self, location: AgentHost) -> list[Operation[object]]:
         """Return the operation that captures on the interfaces that route to remote nodes, if permitted."""
         if not self.may_capture:
             return []
         toward = {host.region: str(host.address) for host in reversed(self.hosts) if host.region != location.region}
         at_router = isinstance(location, VantagePoint)
-        program = capture_filter(
-            self.clusters.fleet.plan.pod_cidrs,
-            (pod.udp_port for pod in self.pods.values()),
-            crafted=not at_router,  # a router would capture those of all nodes, and none is needed there
-        )
+        program, sample_program = self._filters(at_router=at_router)
         packets_per_peer = 2 * len((BEFORE, AFTER))
         return [
-            {
-                "op": "capture",
-                "name": self._capture_name,
-                "lifetime": POD_TTL.total_seconds(),  # the steps take as long as the runner needs
-                "toward": list(toward.values()),
-                "filter": program,
-                "max_packets": MAX_PACKETS + (0 if at_router else packets_per_peer * COPIES * len(self.hosts)),
-            }
+            ops.capture(
+                name=self._capture_name,
+                lifetime=POD_TTL.total_seconds(),  # the steps take as long as the runner needs
+                toward=list(toward.values()),
+                filter=program,
+                sample_filter=sample_program,
+                max_packets=MAX_PACKETS + (0 if at_router else packets_per_peer * COPIES * len(self.hosts)),
+            )
         ]
 
-    def _probe_operations(self, pairs: Sequence[MarkedProbe]) -> dict[AgentHost, list[Operation]]:
-        operations: dict[AgentHost, list[Operation]] = {}
-        for pair in pairs:
-            (batch,) = operations.setdefault(pair.source, [{"op": "probe", "batches": [_batch(pair.batch_mark)]}])[0][
-                "batches"
-            ]
-            batch["targets"].append([str(pair.target.address), pair.target.udp_port, pair.target.identity])
-        return operations
+    def _filters(self, *, at_router: bool) -> tuple[BpfProgram, BpfProgram]:
+        """Return the filters for the packets to capture, and for those of which only the destination is kept."""
+        ports = (pod.udp_port for pod in self.pods.values())
+        # A router would capture the crafted packets of all nodes, and none is needed there.
+        return capture_filter(self.clusters.fleet.plan.pod_cidrs, ports, crafted=not at_router), ()
+
+    def _probe_operations(self, pairs: Sequence[MarkedProbe]) -> dict[AgentHost, list[Operation[object]]]:
+        by_source = grouped((pair.source, pair) for pair in pairs)
+        return {source: [ops.probe(batches=[_batch(own)])] for source, own in by_source.items()}
 
     def _read_captures(self, started: AgentResponses, stopped: AgentResponses) -> dict[AgentHost, _RawCapture]:
         raw: dict[AgentHost, _RawCapture] = {}
@@ -263,14 +265,13 @@ class _EncapsulationObserver:
             if error:
                 self._add_gap(location, "capture", error, "captures")
                 continue
-            if end[-1]["lost"]:
-                self._add_gap(
-                    location, "capture", f"{end[-1]['lost']} packets dropped: capture buffer full", "captures"
-                )
+            state = ops.stop_capture.result(end[-1])
+            if state["lost"]:
+                self._add_gap(location, "capture", f"{state['lost']} packets dropped: capture buffer full", "captures")
             regions = {str(host.address): host.region for host in self.hosts}
             raw[location] = _RawCapture(
-                {regions[address]: interface for address, interface in end[-1]["toward"].items()},
-                *split_crafted(self.token, ((seconds, b64decode(data)) for seconds, _, _, data in end[-1]["packets"])),
+                {regions[address]: interface for address, interface in state["toward"].items()},
+                *split_crafted(self.token, ((seconds, b64decode(data)) for seconds, _, _, data in state["packets"])),
             )
         return raw
 
@@ -317,14 +318,13 @@ class _EncapsulationObserver:
     ) -> Iterable[tuple[MarkedProbe, ProbeOutcome]]:
         failed: set[ProbePod] = set()
         for pair in pairs:
-            response = first_round[pair.source]
-            if isinstance(response, ProbeError) or "error" in response[0]:
+            result = _first_result(ops.probe, first_round[pair.source])
+            if isinstance(result, ProbeError):
                 if pair.source not in failed:
-                    error = response if isinstance(response, ProbeError) else response[0]["error"]
-                    self._add_gap(pair.source, "marked probes", error, "captures")
+                    self._add_gap(pair.source, "marked probes", result, "captures")
                     failed.add(pair.source)
                 continue
-            yield pair, ProbeOutcome(column(response[0]["batches"][0], "outcome")[pair.number])
+            yield pair, ProbeOutcome(column(result["batches"][0], "outcome")[pair.number])
 
     def _leaked_packets(self, raw: _RawCapture, marks: set[bytes]) -> list[tuple[float, bytes]]:
         """Return one unmarked packet with an outer pod address per (protocol, source, destination)."""
@@ -341,15 +341,14 @@ class _EncapsulationObserver:
     def _read_devices(self, started: AgentResponses) -> dict[ProbePod, list[TunnelInterface]]:
         devices: dict[ProbePod, list[TunnelInterface]] = {}
         for host in self.hosts:
-            response = started[host]
-            if isinstance(response, ProbeError) or "error" in response[0]:
-                error = response if isinstance(response, ProbeError) else response[0]["error"]
-                self._add_gap(host, "tunnel devices", error, "tunnels", "crafted")
+            result = _first_result(ops.forwarding_table, started[host])
+            if isinstance(result, ProbeError):
+                self._add_gap(host, "tunnel devices", result, "tunnels", "crafted")
                 continue
             devices[host] = parse_tunnel_devices(
                 host.region,
                 host.node,
-                response[0]["links"],
+                result["links"],
                 self.encapsulation,
                 self.clusters.fleet.plan.cni_settings.tunnel_port,
             )
@@ -394,19 +393,10 @@ class _EncapsulationObserver:
         nodes = [read_node(region, node) for region, items in found.items() for node in items]
         return public_nodes(self.clusters.networks(), nodes)
 
-    def _send_operations(self, injections: Iterable[Injection], phase: str) -> dict[AgentHost, list[Operation]]:
+    def _send_operations(self, injections: Iterable[Injection], phase: str) -> dict[AgentHost, list[Operation[object]]]:
         """Return the send operation of each sender."""
-        operations: dict[AgentHost, list[Operation]] = {}
+        packets: dict[AgentHost, list[tuple[str, int, str]]] = {}
         for injection in injections:
-            sender = injection.sender
-            operation: Operation = {
-                "op": "send",
-                "protocol": IP_IN_IP if self.encapsulation is Encapsulation.IPIP else UDP,
-                "source": str(sender.address) if sender.address else None,
-                "packets": [],
-                "copies": COPIES,
-                "interval": INTERVAL_S,
-            }
             packet = build_udp_packet(
                 _address(self._inner_source(injection)),
                 _address(injection.pod),
@@ -414,9 +404,16 @@ class _EncapsulationObserver:
                 self._mark(injection, phase),
             )
             payload = encapsulate(self.encapsulation, packet, vni=injection.device.vni, mac=injection.device.mac)
-            operations.setdefault(sender, [operation])[0]["packets"].append(
-                [str(injection.address), injection.device.port or 0, b64encode(payload).decode("ascii")]
+            packets.setdefault(injection.sender, []).append(
+                (str(injection.address), injection.device.port or 0, b64encode(payload).decode("ascii"))
             )
+        protocol = IP_IN_IP if self.encapsulation is Encapsulation.IPIP else UDP
+        operations: dict[AgentHost, list[Operation[object]]] = {}
+        for sender, own in packets.items():
+            source = str(sender.address) if sender.address else None
+            operations[sender] = [
+                ops.send(protocol=protocol, source=source, packets=own, copies=COPIES, interval=INTERVAL_S)
+            ]
         return operations
 
     def _inner_source(self, injection: Injection) -> ProbePod:
@@ -438,13 +435,12 @@ class _EncapsulationObserver:
             by_sender.setdefault(injection.sender, []).append(injection)
         send_errors: dict[int, str] = {}
         for sender, sent in by_sender.items():
-            response = responses[sender]
-            error = response if isinstance(response, ProbeError) else response[0].get("error")
-            if error:
+            result = _first_result(ops.send, responses[sender])
+            if isinstance(result, ProbeError):
                 part = "crafted" if isinstance(sender, ProbePod) else "external_hosts"
-                self._add_gap(sender, "crafted packets", error, part)
+                self._add_gap(sender, "crafted packets", result, part)
                 self.failed_senders.add(sender)
-            errors = [str(error)] * len(sent) if error else response[0]["errors"]  # type: ignore[index]
+            errors = [str(result)] * len(sent) if isinstance(result, ProbeError) else result["errors"]
             send_errors.update((injection.number, text) for injection, text in zip(sent, errors, strict=True) if text)
         return send_errors
 
@@ -458,24 +454,22 @@ class _EncapsulationObserver:
         responses = self._run(
             {
                 pod: [
-                    {
-                        "op": "wait_marks",
-                        "name": pod.listener_name,
-                        "prefix": f"{self.token}.{AFTER}.",
-                        "count": number,
-                        "timeout": DELIVERY_TIMEOUT_S,
-                    }
+                    ops.wait_marks(
+                        name=pod.listener_name,
+                        prefix=f"{self.token}.{AFTER}.",
+                        count=number,
+                        timeout=DELIVERY_TIMEOUT_S,
+                    )
                 ]
                 for pod, number in expected.items()
             }
         )
         arrived: dict[ProbePod, set[str] | None] = {}
         for pod in self.pods.values():
-            response = responses[pod]
-            error = response if isinstance(response, ProbeError) else response[0].get("error")
-            if error:
-                self._add_gap(pod, "packets received by the probe pod", error, "crafted")
-            arrived[pod] = None if error else set(response[0]["seen"]["marked"])  # type: ignore[index]
+            state = _first_result(ops.wait_marks, responses[pod])
+            if isinstance(state, ProbeError):
+                self._add_gap(pod, "packets received by the probe pod", state, "crafted")
+            arrived[pod] = None if isinstance(state, ProbeError) else set(state["seen"]["marked"])
         return arrived
 
     def _injection_result(
@@ -525,7 +519,7 @@ class _EncryptionObserver(_EncapsulationObserver):
         started = self._results({host: self._capture_operations(host) for host in hosts.values()})
         pairs = choose_pairs([self.pods[node] for node in hosts])
         outcomes = list(self._outcomes(pairs, self._run(self._probe_operations(pairs))))
-        stopped = self._results({host: [{"op": "stop", "name": self._capture_name}] for host in started})
+        stopped = self._results({host: [ops.stop_capture(name=self._capture_name)] for host in started})
         captures = (
             EncryptionCapture(
                 sender.endpoint,
@@ -541,26 +535,25 @@ class _EncryptionObserver(_EncapsulationObserver):
         )
         return EncapsulationFacts(encryption=tuple(captures), skip_reason=NEEDS_CLEARTEXT, gaps=tuple(self.gaps))
 
-    def _capture_operations(self, location: AgentHost) -> list[Operation]:
+    def _filters(self, *, at_router: bool) -> tuple[BpfProgram, BpfProgram]:
         plan = self.clusters.fleet.plan
-        filters = {
-            "filter": capture_filter((), (pod.udp_port for pod in self.pods.values()), plain=True),
-            "sample_filter": ciphertext_filter(plan.cni_settings.encryption, plan.wireguard_port),
-        }
-        return [{**operation, **filters} for operation in super()._capture_operations(location)]
+        cleartext = capture_filter((), (pod.udp_port for pod in self.pods.values()), plain=True)
+        return cleartext, ciphertext_filter(plan.cni_settings.encryption, plan.wireguard_port)
 
-    def _results(self, operations: Mapping[AgentHost, list[Operation]]) -> dict[AgentHost, dict[str, Any]]:
+    def _results(self, operations: Mapping[AgentHost, list[Operation[object]]]) -> dict[AgentHost, CaptureState]:
         """Run one capture operation per host. Errors and dropped packets become gaps."""
         results = {}
         for host, response in self._run(operations).items():
-            result: dict[str, Any] = {"error": response} if isinstance(response, ProbeError) else response[0]
-            if "error" in result or result.get("lost"):
-                self._add_gap(host, "capture", result.get("error", "capture buffer full"), "encryption")
-            if tunnels := set(result.get("toward", {}).values()) & WIREGUARD_DEVICES:
+            result = _first_result(ops.capture, response)
+            if isinstance(result, ProbeError):
+                self._add_gap(host, "capture", result, "encryption")
+                continue
+            if result["lost"]:
+                self._add_gap(host, "capture", "capture buffer full", "encryption")
+            if tunnels := set(result["toward"].values()) & WIREGUARD_DEVICES:
                 self._add_gap(host, "capture", f"not supported: nodes are routed via {min(tunnels)}", "encryption")
                 result["packets"] = []  # captured before encryption
-            if "error" not in result:
-                results[host] = result
+            results[host] = result
         return results
 
     def _sent_to(self, host: ProbePod, destinations: Iterable[str]) -> bool:
@@ -620,7 +613,7 @@ def split_crafted(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[l
 
 
 def parse_tunnel_devices(
-    region: str, node: str, links: Iterable[Mapping[str, Any]], encapsulation: Encapsulation, port: int | None = None
+    region: str, node: str, links: Iterable[Link], encapsulation: Encapsulation, port: int | None = None
 ) -> list[TunnelInterface]:
     """Return the devices of this encapsulation that are up, the CNI's first. VNI 0 means any and becomes None."""
     kind, port = TUNNEL_KINDS[encapsulation], port or DEFAULT_PORTS[encapsulation]
@@ -636,8 +629,18 @@ def parse_tunnel_devices(
     )
 
 
-def _batch(mark: bytes) -> dict[str, Any]:
-    return {"kind": "udp", "targets": [], "timeout": TIMEOUT_S, "tries": TRIES, "mark": mark.hex()}
+def _first_result(
+    kind: ops.OperationType[..., Result], responses: Sequence[Response] | ProbeError
+) -> Result | ProbeError:
+    try:
+        return responses if isinstance(responses, ProbeError) else kind.result(responses[0])
+    except ProbeError as error:
+        return error
+
+
+def _batch(pairs: Sequence[MarkedProbe]) -> BatchSpec:
+    targets = [(str(pair.target.address), pair.target.udp_port, pair.target.identity) for pair in pairs]
+    return BatchSpec(kind="udp", targets=targets, timeout=TIMEOUT_S, tries=TRIES, mark=pairs[0].batch_mark.hex())
 
 
 def _address(pod: ProbePod) -> IPv4Address:

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from ipaddress import IPv4Address
-from typing import Any
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -14,8 +13,10 @@ from meshproof.model.sampling import (
     choose_sample,
     remote_targets,
 )
+from meshproof.probes.messages import PathMtuResult, TransferRound
 from meshproof.probes.observers.mtu.database_pods import observe_database_pods
 from meshproof.probes.observers.observer import observer
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
@@ -79,37 +80,33 @@ def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     return Mtu(tuple(paths), tuple(transfers), (*gaps, *unmeasured), database_pods)
 
 
-def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]) -> list[dict[str, Any]]:
-    operation = {
-        "op": "mtu",
-        "targets": [[str(target.address), target.tcp_port, target.udp_port, target.identity] for target in targets],
-        "floor": MIN_PACKET_BYTES,
-        "timeout": TIMEOUT_S,
-        "tries": TRIES,
-    }
-    results: list[dict[str, Any]] = run_operation(cluster, source, operation, within=SEARCH_TIMEOUT)["targets"]
-    return results
+def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]) -> list[PathMtuResult]:
+    operation = ops.mtu(
+        targets=[(str(target.address), target.tcp_port, target.udp_port, target.identity) for target in targets],
+        floor=MIN_PACKET_BYTES,
+        timeout=TIMEOUT_S,
+        tries=TRIES,
+    )
+    return run_operation(cluster, source, operation, within=SEARCH_TIMEOUT)["targets"]
 
 
-def _transfer(clusters: Clusters, cluster: Cluster, spec: TransferSpec) -> dict[str, Any]:
+def _transfer(clusters: Clusters, cluster: Cluster, spec: TransferSpec) -> TransferRound:
     """Send no faster than the path must be. Saturating it would delay the database's heartbeats."""
     plan = clusters.fleet.plan
     seconds = max(MIN_TRANSFER_TIMEOUT.total_seconds(), 2 * plan.bulk_bytes / plan.budgets.throughput)
-    operation = {
-        "op": "transfer",
-        "target": [str(spec.target.address), spec.target.sink_port, spec.target.identity],
-        "bytes": plan.bulk_bytes,
-        "max_rate": plan.budgets.throughput,
-        "seconds": seconds,
-        "rounds": 1,
-        "stall_timeout": plan.budgets.stall.total_seconds() * STALL_MARGIN,
-    }
+    operation = ops.transfer(
+        target=(str(spec.target.address), spec.target.sink_port, spec.target.identity),
+        bytes=plan.bulk_bytes,
+        max_rate=plan.budgets.throughput,
+        seconds=seconds,
+        rounds=1,
+        stall_timeout=plan.budgets.stall.total_seconds() * STALL_MARGIN,
+    )
     timeout = timedelta(seconds=seconds + 5)
-    result: dict[str, Any] = run_operation(cluster, spec.source, operation, within=timeout)["rounds"][0]
-    return result
+    return run_operation(cluster, spec.source, operation, within=timeout)["rounds"][0]
 
 
-def read_path(source: ProbePod, target: ProbePod, result: dict[str, Any]) -> PathMtu:
+def read_path(source: ProbePod, target: ProbePod, result: PathMtuResult) -> PathMtu:
     """Parse one target's result of the agent's `mtu` operation."""
     refusal, icmp_source = result.get("refusal"), result.get("refused_by")
     return PathMtu(
@@ -127,7 +124,7 @@ def read_path(source: ProbePod, target: ProbePod, result: dict[str, Any]) -> Pat
     )
 
 
-def read_transfer(clusters: Clusters, spec: TransferSpec, response: dict[str, Any] | ProbeError) -> BulkTransfer:
+def read_transfer(clusters: Clusters, spec: TransferSpec, response: TransferRound | ProbeError) -> BulkTransfer:
     """Parse the result of a `transfer` operation. An error becomes a transfer of zero duration."""
     requested = clusters.fleet.plan.bulk_bytes
     if isinstance(response, ProbeError):

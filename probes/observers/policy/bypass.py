@@ -20,7 +20,8 @@ from meshproof.probes.observers.mtu.crafted_packets import build_udp_packet
 from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowSpec, TrialBatch, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
 from meshproof.probes.observers.policy.pods import may_spoof
-from meshproof.probes.runtime.agent_client import Operation, run_without_control
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import run_without_control
 from meshproof.probes.runtime.clusters import Clusters
 
 CLOSED_NODE_PORTS = "closed-node-ports"
@@ -191,21 +192,16 @@ def _send_spoofed(cluster: Cluster, matrix: FlowMatrix, attempt: _SpoofCase) -> 
         )
         for phase, source in sources.items()
     ]
-    send: Operation = {
-        "op": "send",
-        "protocol": IPPROTO_RAW,
-        "source": None,
-        "packets": [[str(target.participant.address), 0, b64encode(packet).decode("ascii")] for packet in packets],
-        "copies": COPIES,
-        "interval": INTERVAL_S,
-    }
-    listen: Operation = {
-        "op": "wait_marks",
-        "name": target.pod.listener_name,
-        "prefix": f"{token}.",
-        "count": len(packets),
-        "timeout": RECEIVE_TIMEOUT_S,
-    }
+    send = ops.send(
+        protocol=IPPROTO_RAW,
+        source=None,
+        packets=[(str(target.participant.address), 0, b64encode(packet).decode("ascii")) for packet in packets],
+        copies=COPIES,
+        interval=INTERVAL_S,
+    )
+    listen = ops.wait_marks(
+        name=target.pod.listener_name, prefix=f"{token}.", count=len(packets), timeout=RECEIVE_TIMEOUT_S
+    )
     if error := next(filter(None, run_without_control(cluster, sender.pod, send)["errors"]), ""):
         raise ProbeError(f"the kernel rejected the raw packets: {error}")
     marks = run_without_control(cluster, target.pod, listen)["seen"]["marked"]

@@ -18,6 +18,7 @@ from meshproof.probes.observers.policy.pods import (
     PolicyPodSet,
     unprivileged_ports,
 )
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_probe, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
@@ -143,7 +144,7 @@ def listening_in_database_pods(
     def stop(cluster: Cluster, endpoint: FlowEndpoint) -> None:
         assert endpoint.pod is not None
         names = (f"{endpoint.pod.listener_name}-{suffix}" for suffix in (LISTENER_SUFFIX, SCAN_SUFFIX))
-        run_probe(cluster, endpoint.pod, [{"op": "stop", "name": name} for name in names])
+        run_probe(cluster, endpoint.pod, [ops.stop(name=name) for name in names])
 
     try:
         results = clusters.each(chosen, lambda each: each.participant.region, listen)

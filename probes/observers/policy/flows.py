@@ -10,15 +10,18 @@ import secrets
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, Participant, ProbeMode, ProbeOutcome
 from meshproof.polling import poll
-from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent, run_without_control
+from meshproof.probes.messages import BatchSpec, Response, Target
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import AgentRun, column, run_agent, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3
@@ -268,34 +271,33 @@ class _SourcePlan:
             kinds.setdefault(flow.kind, []).append(flow)
         return list(kinds.items())
 
-    def operations(self, endpoints: Sequence[FlowEndpoint], timeout: float, tries: int) -> list[Operation]:
+    def operations(self, endpoints: Sequence[FlowEndpoint], timeout: float, tries: int) -> list[Operation[object]]:
         """Return one agent operation per phase."""
         return [
-            {
-                "op": "probe",
-                "batches": [
-                    {
-                        "kind": kind,
-                        "targets": [_target(endpoints, flow) for flow in flows],
-                        "timeout": timeout,
-                        "tries": tries,
-                        "window": WINDOW,
-                        "mark": f"{self.mark}{phase:04x}",
-                    }
+            ops.probe(
+                batches=[
+                    BatchSpec(
+                        kind=kind,
+                        targets=[_target(endpoints, flow) for flow in flows],
+                        timeout=timeout,
+                        tries=tries,
+                        window=WINDOW,
+                        mark=f"{self.mark}{phase:04x}",
+                    )
                     for kind, flows in self.batches(phase)
-                ],
-            }
+                ]
+            )
             for phase in range(3)
         ]
 
     def read(self, phase: int, run: AgentRun | ProbeError) -> Iterable[tuple[FlowSpec, _ProbeResult]]:
         """Yield the result of each flow of a phase."""
-        response = {"error": str(run)} if isinstance(run, ProbeError) else run.operations[phase]
+        response: Response = {"error": str(run)} if isinstance(run, ProbeError) else run.operations[phase]
         if "error" in response:
             for _kind, flows in self.batches(phase):
                 yield from ((flow, _ProbeResult(ProbeOutcome.INCONCLUSIVE, response["error"])) for flow in flows)
             return
-        for (_kind, flows), batch in zip(self.batches(phase), response["batches"], strict=True):
+        for (_kind, flows), batch in zip(self.batches(phase), ops.probe.result(response)["batches"], strict=True):
             columns = (column(batch, name) for name in ("outcome", "detail", "icmp"))
             rows = zip(flows, batch["rtt_us"], *columns, strict=True)
             for index, (flow, rtt_us, outcome, detail, icmp) in enumerate(rows):
@@ -308,10 +310,10 @@ def _describe_node_port(flow: FlowSpec) -> str:
     return "port {1} of {0}".format(*flow.via) if flow.via else ""
 
 
-def _target(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> list[Any]:
+def _target(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> Target:
     target = endpoints[flow.target]
     address, port = flow.via or (str(target.participant.ip), flow.port)
-    return [address, port, target.identity]
+    return address, port, target.identity
 
 
 def _query_listeners(
@@ -322,7 +324,7 @@ def _query_listeners(
     def query(cluster: Cluster, index: int) -> _Arrivals:
         pod = endpoints[index].pod
         assert pod is not None
-        operation: Operation = {"op": "take_counters", "name": endpoints[index].listener_name}
+        operation = ops.take_counters(name=endpoints[index].listener_name)
         arrivals: _Arrivals = run_without_control(cluster, pod, operation)["seen"]
         return arrivals
 

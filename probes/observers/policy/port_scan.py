@@ -14,11 +14,14 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
 from meshproof.model.plan import DATABASE
+from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.policy.endpoints import SCAN_SUFFIX
 from meshproof.probes.observers.policy.flows import PASSED, FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.runtime.agent_client import Operation, column, run_agent, start_port_listeners
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column, run_agent, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 
 TIMEOUT_S = 1.2
 """Covers one SYN retransmission (after 1 s) for packets lost in the burst."""
@@ -113,29 +116,28 @@ def _sweep_pair(
     pod, peer = matrix.endpoints[source].pod, matrix.endpoints[target]
     assert pod is not None
     address = str(peer.participant.ip)
-    ranges = [[port, port] for port in tcp] or [[1, MAX_PORT]]
+    ranges = [(port, port) for port in tcp] or [(1, MAX_PORT)]
     allowed = matrix.allowed_ports(source, target)
-    ranges += [[port, port] for port in sorted(allowed) if tcp and port not in tcp]
-    operations: list[Operation] = [
-        {"op": "port_scan", "address": address, "ports": ranges, "timeout": TIMEOUT_S, "window": WINDOW},
-        {
-            "op": "probe",
-            "batches": [
-                {
-                    "kind": "udp",
-                    "targets": [[address, port, peer.identity] for port in udp],
-                    "timeout": TIMEOUT_S,
-                    "tries": UDP_TRIES,
-                    "window": len(udp) or 1,
-                }
-            ],
-        },
+    ranges += [(port, port) for port in sorted(allowed) if tcp and port not in tcp]
+    operations: list[Operation[object]] = [
+        ops.port_scan(address=address, ports=ranges, timeout=TIMEOUT_S, window=WINDOW),
+        ops.probe(
+            batches=[
+                BatchSpec(
+                    kind="udp",
+                    targets=[(address, port, peer.identity) for port in udp],
+                    timeout=TIMEOUT_S,
+                    tries=UDP_TRIES,
+                    window=len(udp) or 1,
+                )
+            ]
+        ),
     ]
-    tcp_result, udp_result = run_agent(
+    scan, probes = run_agent(
         cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.self_check, enter=pod.enters
     ).operations
-    if error := tcp_result.get("error") or udp_result.get("error"):
-        raise ProbeError(error)
+    tcp_result = ops.port_scan.result(scan)
+    udp_result = ops.probe.result(probes)
     if not allowed & set(tcp_result["reached"]):
         raise ProbeError(f"no declared port of {peer.participant.name} responded")
     reached, undecided = tuple(tcp_result["reached"]), tuple(tcp_result["undecided"])

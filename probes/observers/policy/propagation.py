@@ -28,8 +28,8 @@ from meshproof.probes.observers.policy.pods import (
     start_test_pods,
     undeclared_port,
 )
-from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.agent_client import ROUND_MARK, Operation, run_agent, run_without_control
+from meshproof.probes.runtime import deploy, ops
+from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
@@ -170,14 +170,13 @@ def _await(
 
 def _start_sink(cluster: Cluster, pod: ProbePod) -> int:
     """Start a listener for the long-lived connection and return its port. Raises ProbeError."""
-    operation: Operation = {
-        "op": "listen",
-        "name": f"{pod.name}-sink",
-        "identity": pod.identity,
-        "address": str(pod.address),
-        "sink": [deploy.SINK_PORT],
-        "lifetime": MAX_HOLD.total_seconds(),
-    }
+    operation = ops.listen(
+        name=f"{pod.name}-sink",
+        identity=pod.identity,
+        address=str(pod.address),
+        sink=[deploy.SINK_PORT],
+        lifetime=MAX_HOLD.total_seconds(),
+    )
     response = run_without_control(cluster, pod, operation, within=CONNECT_TIMEOUT)
     return int(response["ports"]["sink"][0])
 
@@ -193,12 +192,9 @@ def _hold(
     """Hold a connection until `stop` is set. Return OPEN if it still carried data at the end."""
     pod = source.pod
     assert pod is not None
-    operation: Operation = {
-        "op": "hold",
-        "target": [str(target.address), port, target.identity],
-        "interval": HOLD_INTERVAL_S,
-        "seconds": MAX_HOLD.total_seconds(),
-    }
+    operation = ops.hold(
+        target=(str(target.address), port, target.identity), interval=HOLD_INTERVAL_S, seconds=MAX_HOLD.total_seconds()
+    )
 
     def on_output(output: bytes) -> bytes:
         if ROUND_MARK in output:
@@ -208,13 +204,11 @@ def _hold(
     try:
         cluster = clusters.cluster(pod.region)
         run = run_agent(cluster, pod.namespace, pod.name, [operation], within=2 * MAX_HOLD, on_stdout=on_output)
+        response = ops.hold.result(run.operations[0])
     except ProbeError as error:
         return ProbeOutcome.INCONCLUSIVE, str(error)
     finally:
         connected.set()
-    response = run.operations[0]
-    if "error" in response:
-        return ProbeOutcome.INCONCLUSIVE, str(response["error"])
     idle = response["seconds"] - response["last"]
     if idle > STALLED_S:
         return ProbeOutcome.DROPPED, f"no acknowledgement for the last {idle:.1f} of {response['seconds']:.1f} s"

@@ -8,7 +8,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
@@ -27,12 +26,15 @@ from meshproof.model.facts import (
     ServiceSample,
 )
 from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan
+from meshproof.probes.messages import PayloadOptions, PayloadTarget
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
-from meshproof.probes.runtime.agent_client import Operation, run_operation
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 REQUEST_BYTES = 9700
@@ -103,8 +105,10 @@ def exchange_payloads(
     cluster: Cluster, source: ProbePod, database: DatabasePlan, targets: Sequence[tuple[MemberPod, int]]
 ) -> tuple[PayloadExchange, ...]:
     """Exchange full-size segments with each (database pod, port). Raises ProbeError."""
-    requests = [{"address": str(pod.address), "port": port, **payload_request(database, port)} for pod, port in targets]
-    operation = {"op": "payloads", "targets": requests, "timeout": TIMEOUT_S}
+    requests: list[PayloadTarget] = [
+        {"address": str(pod.address), "port": port, **payload_request(database, port)} for pod, port in targets
+    ]
+    operation = ops.payloads(targets=requests, timeout=TIMEOUT_S)
     results = run_operation(cluster, source, operation, within=AGENT_TIMEOUT)["targets"]
     node = source.region, source.node
     return tuple(
@@ -115,13 +119,13 @@ def exchange_payloads(
     )
 
 
-def payload_request(database: DatabasePlan, port: int) -> dict[str, Any]:
+def payload_request(database: DatabasePlan, port: int) -> PayloadOptions:
     """Return the keys of the agent's `exchange_payload` that draw a large response from a port, without a login."""
-    tls = {"tls": True, "size": REQUEST_BYTES}
+    tls: PayloadOptions = {"tls": True, "size": REQUEST_BYTES}
     if database.engine == COCKROACHDB:  # the response is the certificate chain
-        return tls | ({"preamble": SSL_REQUEST.hex()} if port == database.sql_port else {})
+        return {**tls, "preamble": SSL_REQUEST.hex()} if port == database.sql_port else tls
     if port != database.sql_port:
-        return tls | {"request": b"GET /metrics HTTP/1.0\r\n\r\n".hex()}
+        return {**tls, "request": b"GET /metrics HTTP/1.0\r\n\r\n".hex()}
     # NegotiateProtocolVersion repeats the names of unknown protocol options.
     body = struct.pack("!I", 3 << 16) + b"user\0meshproof\0" + b"_pq_.meshproof".ljust(REQUEST_BYTES, b"_") + b"\0\0\0"
     return {"request": (struct.pack("!I", 4 + len(body)) + body).hex(), "response": REQUEST_BYTES}
@@ -142,23 +146,23 @@ def observe_database_routes(clusters: Clusters, probe_set: ProbeSet) -> Database
             (origin, pod) for origin in origins for pod in (members if local else pods) if origin != pod.address
         ]
 
-    def operations(source: ProbePod, _pairs: list[NodePair]) -> list[Operation]:
+    def operations(source: ProbePod, _pairs: list[NodePair]) -> list[Operation[object]]:
         lookups = [
-            [origin and str(origin), str(address), port]
+            (str(origin) if origin else None, str(address), port)
             for origin, pod in planned[source.region, source.node]
             for address, port in (
                 *((pod.address, p) for p in ports),
                 (probes.get((pod.region, pod.node), pod.address), 0),
             )
         ]
-        return [{"op": "route_get", "lookups": lookups}]
+        return [ops.route_get(lookups=lookups)]
 
     found = []
     sources = [NodePair(node, node, on_host=True) for node in planned]
     for (own,), results in prober.run("routes to the database", sources, operations, AGENT_TIMEOUT):
         if prober.failed("routes to the database", own, results):
             continue
-        routes = iter(results[0]["routes"])
+        routes = iter(ops.route_get.result(results[0])["routes"])
         for origin, pod in planned[own.source]:
             by_route: defaultdict[str, list[int]] = defaultdict(list)
             for port in ports:

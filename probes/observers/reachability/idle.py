@@ -2,7 +2,6 @@
 
 import time
 from datetime import timedelta
-from functools import partial
 from itertools import groupby
 from operator import itemgetter
 
@@ -11,9 +10,11 @@ from meshproof.model.facts import Conntrack, ConntrackTable, Gap, HeartbeatSampl
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
 from meshproof.probes.observers.observer import Phase, node_results, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber, Results
-from meshproof.probes.runtime.agent_client import Operation, run_operation
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.5
@@ -39,7 +40,7 @@ def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
     prober = PairProber(clusters, probe_set)
     _beat(prober, check=False)
     held = _hold(prober, check=False)
-    return min((float(results[0].get("age", 0)) for _, results in held), default=0.0)
+    return min((0.0 if "error" in state else ops.hold_idle.result(state)["age"] for _, (state,) in held), default=0.0)
 
 
 @observer("idle", phase=Phase.LAST, after=["performance"])
@@ -52,13 +53,13 @@ def observe_idle(clusters: Clusters, probe_set: ProbeSet) -> IdleConnections:
         IdleSample(pair, result["idle"], result["survived"], result["reset"], result["control"])
         for pairs, results in _hold(prober, check=True)
         if not prober.failed("idle connections", pairs[0], results)
-        for pair, result in zip(pairs, results[1]["targets"], strict=True)
+        for pair, result in zip(pairs, ops.check_idle.result(results[1])["targets"] or (), strict=True)
     ]
     beats = tuple(
-        HeartbeatSample(pair, result["sent"], result["answered"], tuple(map(tuple, result["blackouts"])))
+        HeartbeatSample(pair, result["sent"], result["answered"], tuple((at, lost) for at, lost in result["blackouts"]))
         for pairs, results in _beat(prober, check=True)
         if not prober.failed("heartbeat", pairs[0], results)
-        for pair, result in zip(pairs, results[0]["targets"], strict=True)
+        for pair, result in zip(pairs, ops.check_heartbeat.result(results[0])["targets"], strict=True)
     )
     return IdleConnections(tuple(samples), tuple(prober.gaps), beats, BEAT_BYTES * sum(each.sent for each in beats))
 
@@ -69,24 +70,28 @@ def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
     count = max(1, MAX_HEARTBEATS // max(1, len(regions) * (len(regions) - 1)))
     planned = plan_pairs((node for nodes in regions for node in nodes[:count]), peers=1)
 
-    def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
-        start = {
-            "addresses": [str(prober.pod(pair.target).address) for pair in pairs],
-            "interval": HEARTBEAT_INTERVAL_S,
-            "limit": prober.affordable("heartbeat", BEAT_BYTES * len(planned)),
-            "min_lost": MIN_LOST_BEATS,
-            "lifetime": POD_TTL.total_seconds(),
-        }
-        return [{"name": f"{source.name}-beat"} | ({"op": "check"} if check else {"op": "heartbeat", **start})]
+    def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
+        name = f"{source.name}-beat"
+        if check:
+            return [ops.check_heartbeat(name=name)]
+        start = ops.heartbeat(
+            name=name,
+            addresses=[str(prober.pod(pair.target).address) for pair in pairs],
+            interval=HEARTBEAT_INTERVAL_S,
+            limit=prober.affordable("heartbeat", BEAT_BYTES * len(planned)),
+            min_lost=MIN_LOST_BEATS,
+            lifetime=POD_TTL.total_seconds(),
+        )
+        return [start]
 
     return prober.run("heartbeat", planned, operations, AGENT_TIMEOUT)
 
 
 def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:
-    def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+    def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
         name, targets = f"{source.name}-idle", [prober.target(pair, "sink") for pair in pairs]
-        hold = {"name": name, "targets": targets, "timeout": TIMEOUT_S, "lifetime": POD_TTL.total_seconds()}
-        return [{"op": "hold_idle", **hold}, *([{"op": "check", "name": name}] if check else [])]
+        hold = ops.hold_idle(name=name, targets=targets, timeout=TIMEOUT_S, lifetime=POD_TTL.total_seconds())
+        return [hold, ops.check_idle(name=name)] if check else [hold]
 
     planned = plan_pairs(prober.nodes())
     return prober.run("idle connections", planned + prober.between_hosts(planned), operations, AGENT_TIMEOUT)
@@ -95,10 +100,12 @@ def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
 @observer("conntrack", phase=Phase.IMMEDIATE)
 def observe_conntrack(clusters: Clusters, probe_set: ProbeSet) -> Conntrack:
     """Read the conntrack sysctls of every node through its host network probe pod."""
-    read = {"op": "read", "files": [f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SETTINGS]}
+    read = ops.read(files=[f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SETTINGS])
     tables, untracked, gaps = [], 0, list(probe_set.gaps)
     results = clusters.each(
-        probe_set.on_hosts(), lambda pod: pod.region, partial(run_operation, operation=read, within=AGENT_TIMEOUT)
+        probe_set.on_hosts(),
+        lambda pod: pod.region,
+        lambda cluster, pod: run_operation(cluster, pod, read, within=AGENT_TIMEOUT),
     )
     for pod, result in node_results(results, gaps, "conntrack"):
         if not any(result["contents"]):
@@ -106,6 +113,6 @@ def observe_conntrack(clusters: Clusters, probe_set: ProbeSet) -> Conntrack:
         elif not all(result["contents"]):
             gaps.append(Gap.of_node(pod.region, pod.node, "conntrack", "some of its sysctls cannot be read"))
         else:
-            entries, limit, timeout, loose = map(int, result["contents"])
+            entries, limit, timeout, loose = map(int, filter(None, result["contents"]))
             tables.append(ConntrackTable(pod.region, pod.node, entries, limit, timeout, bool(loose)))
     return Conntrack(tuple(tables), untracked, tuple(gaps))

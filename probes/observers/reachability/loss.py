@@ -5,10 +5,13 @@ from datetime import timedelta
 from math import ceil
 
 from meshproof.model.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
+from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
-from meshproof.probes.runtime.agent_client import Operation, column
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 FLOWS = 36
@@ -56,19 +59,25 @@ def _losses(sample: LossSample) -> int:
 
 
 def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: int, datagrams: int) -> list[LossSample]:
-    def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+    def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
         sinks = [prober.target(pair, "sink") for pair in pairs]
-        udp = {"kind": "udp", "timeout": TIMEOUT_S, "window": UDP_WINDOW, "max_failures": UDP_WINDOW}
+        echoes = ([prober.target(pair, "udp")] * datagrams for pair in pairs)
+        batches = [
+            BatchSpec(kind="udp", targets=targets, timeout=TIMEOUT_S, window=UDP_WINDOW, max_failures=UDP_WINDOW)
+            for targets in echoes
+        ]
         return [
-            {"op": "flow_loss", "targets": sinks, "flows": flows, "segments": segments, "timeout": TIMEOUT_S},
-            {"op": "probe", "batches": [udp | {"targets": [prober.target(pair, "udp")] * datagrams} for pair in pairs]},
+            ops.flow_loss(targets=sinks, flows=flows, segments=segments, timeout=TIMEOUT_S),
+            ops.probe(batches=batches),
         ]
 
     samples = []
     for pairs, results in prober.run("loss", planned, operations, timedelta(seconds=30)):
         if prober.failed("loss", pairs[0], results):
             continue
-        for pair, tcp, udp in zip(pairs, results[0]["targets"], results[1]["batches"], strict=True):
+        tcp_results = ops.flow_loss.result(results[0])["targets"]
+        udp_results = ops.probe.result(results[1])["batches"]
+        for pair, tcp, udp in zip(pairs, tcp_results, udp_results, strict=True):
             outcomes = Counter(column(udp, "outcome"))
             echoes = udp["count"] - outcomes[ProbeOutcome.INCONCLUSIVE.value]
             counts = tcp["flows"], tcp["delivered"], tcp["delayed"], tuple(tcp["stuck"]), tcp["sent"], tcp["lost"]

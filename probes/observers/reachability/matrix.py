@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import ip_address
-from typing import Any
 
 from meshproof.analysis.reachability.sampling import choose_pairs
 from meshproof.kube.cluster import Cluster
@@ -15,8 +14,10 @@ from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
 )
+from meshproof.probes.messages import BatchResult, BatchSpec, ColumnName
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_agent, start_port_listeners
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import AgentRun, column, run_agent, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -84,7 +85,8 @@ def _probe_matrix(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix
                     for target, port in zip(targets[source], ports, strict=True)
                 )
             else:
-                probes += read_batch(source, targets[source], ports, protocol, result.operations[0]["batches"][number])
+                batch = ops.probe.result(result.operations[0])["batches"][number]
+                probes += read_batch(source, targets[source], ports, protocol, batch)
     return ReachabilityMatrix(
         endpoints=tuple(pod.endpoint for pod in pods),
         probes=tuple(probes),
@@ -129,16 +131,16 @@ def port_of(pod: ProbePod, protocol: ProbeProtocol) -> int:
 
 def _run(cluster: Cluster, pod: ProbePod, targets: list[ProbePod]) -> AgentRun:
     batches = [
-        {
-            "kind": protocol.value,
-            "targets": [[str(target.ip), port_of(target, protocol), target.identity] for target in targets],
-            "timeout": TIMEOUT_S,
-            "tries": 1 if protocol is ProbeProtocol.TCP else TRIES,
-            "window": WINDOW,
-        }
+        BatchSpec(
+            kind=protocol.value,
+            targets=[(str(target.ip), port_of(target, protocol), target.identity) for target in targets],
+            timeout=TIMEOUT_S,
+            tries=1 if protocol is ProbeProtocol.TCP else TRIES,
+            window=WINDOW,
+        )
         for protocol in protocols_of(pod)
     ]
-    operation: Operation = {"op": "probe", "batches": batches}
+    operation = ops.probe(batches=batches)
     # Enough even when every probe is dropped.
     timeout = timedelta(seconds=10 + TIMEOUT_S * (1 + len(targets) / WINDOW))
     run = run_agent(cluster, pod.namespace, pod.name, [operation], within=timeout, control=pod.control)
@@ -155,10 +157,10 @@ def read_health(endpoint: int, run: AgentRun | ProbeError) -> AgentHealth:
 
 
 def read_batch(
-    source: int, targets: Sequence[int], ports: Sequence[int], protocol: ProbeProtocol, batch: dict[str, Any]
+    source: int, targets: Sequence[int], ports: Sequence[int], protocol: ProbeProtocol, batch: BatchResult
 ) -> list[Probe]:
     """Convert the agent's columnar batch result to probes."""
-    names = ("outcome", "peer", "ttl", "detail")
+    names: tuple[ColumnName, ...] = ("outcome", "peer", "ttl", "detail")
     rows = zip(targets, ports, batch["rtt_us"], *(column(batch, name) for name in names), strict=True)
     return [
         Probe(

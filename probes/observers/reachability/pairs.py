@@ -4,14 +4,15 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any
 
 from meshproof.analysis.reachability.performance import affordable_pairs
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, NodePair
-from meshproof.probes.runtime.agent_client import Operation, run_probe
+from meshproof.probes.messages import Response, Target
+from meshproof.probes.runtime.agent_client import run_probe
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 PACKET_BYTES = 120
@@ -30,7 +31,7 @@ SHARES = {
 """The part of `traffic_limit` for each measurement. Fixed shares need no coordination between fact families."""
 
 NODES_PER_LANE = 16
-Results = Sequence[dict[str, Any]]
+Results = Sequence[Response]
 
 
 class PairProber:
@@ -70,7 +71,7 @@ class PairProber:
         self,
         purpose: str,
         pairs: Iterable[NodePair],
-        operations: Callable[[ProbePod, list[NodePair]], list[Operation]],
+        operations: Callable[[ProbePod, list[NodePair]], list[Operation[object]]],
         within: timedelta,
         *,
         in_turn: bool = False,
@@ -117,7 +118,7 @@ class PairProber:
         )
         return bool(errors)
 
-    def target(self, pair: NodePair, port: str) -> list[Any]:
-        """Return [address, port, identity] of the target's "tcp", "udp" or "sink" listener."""
+    def target(self, pair: NodePair, port: str) -> Target:
+        """Return (address, port, identity) of the target's "tcp", "udp" or "sink" listener."""
         pod = self.pod(pair.target, on_host=pair.on_host)
-        return [str(pod.address), getattr(pod, f"{port}_port"), pod.identity]
+        return (str(pod.address), getattr(pod, f"{port}_port"), pod.identity)

@@ -3,17 +3,19 @@
 from collections.abc import Mapping
 from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Address
-from typing import Any
 
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
 from meshproof.model.plan import Plan
+from meshproof.probes.messages import BatchResult, BatchSpec, ProbeResult
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.observer import observer
-from meshproof.probes.runtime.agent_client import Operation, column, run_operation
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
@@ -67,20 +69,20 @@ def _identifying_records(clusters: Clusters) -> tuple[dict[str, IPv4Address], di
     return endpoints, names
 
 
-def build_operation(plan: Plan, names: Mapping[str, str] | None) -> Operation:
+def build_operation(plan: Plan, names: Mapping[str, str] | None) -> Operation[ProbeResult]:
     """Build the agent operation for one pod. `names` maps regions to the name to query; None omits DNS queries."""
-    batches: list[dict[str, Any]] = []
+    batches: list[BatchSpec] = []
     if names is not None:
-        servers = [[str(region.dns_address), DNS_PORT, names[region.name]] for region in plan.regions]
-        batches += ({"kind": kind, "targets": servers, "timeout": TIMEOUT_S, "tries": TRIES} for kind in KINDS)
+        servers = [(str(region.dns_address), DNS_PORT, names[region.name]) for region in plan.regions]
+        batches += (BatchSpec(kind=kind, targets=servers, timeout=TIMEOUT_S, tries=TRIES) for kind in KINDS)
     if plan.egress:
-        target = [str(plan.egress.address), plan.egress.port, ""]
-        batches.append({"kind": "line", "targets": [target], "timeout": TIMEOUT_S})
-    return {"op": "probe", "batches": batches}
+        target = (str(plan.egress.address), plan.egress.port, "")
+        batches.append(BatchSpec(kind="line", targets=[target], timeout=TIMEOUT_S))
+    return ops.probe(batches=batches)
 
 
 def read_services(
-    plan: Plan, endpoints: Mapping[str, IPv4Address], pod: ProbePod, batch: dict[str, Any]
+    plan: Plan, endpoints: Mapping[str, IPv4Address], pod: ProbePod, batch: BatchResult
 ) -> list[ServiceProbe]:
     """Convert a batch of DNS results, one per planned region."""
     rows = zip(plan.regions, *(column(batch, name) for name in ("outcome", "answer", "detail")), strict=True)
@@ -113,7 +115,7 @@ def responding_region(plan: Plan, endpoints: Mapping[str, IPv4Address], response
     return ""
 
 
-def read_egress(plan: Plan, pod: ProbePod, batch: dict[str, Any]) -> EgressProbe:
+def read_egress(plan: Plan, pod: ProbePod, batch: BatchResult) -> EgressProbe:
     """Convert the result of an egress probe, whose response starts with the observed source address."""
     assert plan.egress is not None
     outcome, response, detail = (column(batch, name)[0] for name in ("outcome", "answer", "detail"))

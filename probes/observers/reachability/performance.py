@@ -5,16 +5,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from statistics import median
-from typing import Any
 
 from meshproof.analysis.reachability.performance import delayed_pairs, throughput_limits
 from meshproof.model.facts import Gap, NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
+from meshproof.probes.messages import BatchSpec, TransferRound
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
-from meshproof.probes.runtime.agent_client import Operation, column
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 2.0
@@ -130,12 +132,16 @@ def _on_hosts(pair: NodePair) -> NodePair:
 def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list[RttSample]:
     """Time "tcp" handshakes or "icmp" echoes. The kernel replies to both, so the target's load does not matter."""
 
-    def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+    def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
         # One at a time: simultaneous handshakes wait in the same queues, and the checks assume independent samples.
-        batch = {"kind": kind, "timeout": TIMEOUT_S, "window": 1, "max_failures": 4 if kind == "tcp" else 2}
+        max_failures = 4 if kind == "tcp" else 2
         targets = (prober.target(pair, "tcp") for pair in pairs)
-        rows = ([address, port if kind == "tcp" else 0, identity] for address, port, identity in targets)
-        return [{"op": "probe", "batches": [batch | {"targets": [row] * HANDSHAKES} for row in rows]}]
+        rows = ((address, port if kind == "tcp" else 0, identity) for address, port, identity in targets)
+        batches = [
+            BatchSpec(kind=kind, targets=[row] * HANDSHAKES, timeout=TIMEOUT_S, window=1, max_failures=max_failures)
+            for row in rows
+        ]
+        return [ops.probe(batches=batches)]
 
     return [
         RttSample(
@@ -143,7 +149,7 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
         )
         for pairs, results in prober.run("latency", planned, operations, AGENT_TIMEOUT)
         if not prober.failed("latency", pairs[0], results)
-        for pair, batch in zip(pairs, results[0]["batches"], strict=True)
+        for pair, batch in zip(pairs, ops.probe.result(results[0])["batches"], strict=True)
     ]
 
 
@@ -166,11 +172,16 @@ class Transfers:
     ) -> dict[NodePair, ThroughputSample]:
         """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second."""
 
-        def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+        def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
             return [
-                {"op": "transfer", "target": self.prober.target(pair, "sink"), "bytes": size, "goal": goals[pair]}
-                | {"seconds": seconds + 8e-6 * (self.rtts.get(replace(pair, on_host=False)) or 0)}
-                | {"rounds": MAX_ROUNDS if goals[pair] else 1, "mss": self.mss.get(pair.regions, 0) * pair.on_host}
+                ops.transfer(
+                    target=self.prober.target(pair, "sink"),
+                    bytes=size,
+                    goal=goals[pair],
+                    seconds=seconds + 8e-6 * (self.rtts.get(replace(pair, on_host=False)) or 0),
+                    rounds=MAX_ROUNDS if goals[pair] else 1,
+                    mss=self.mss.get(pair.regions, 0) * pair.on_host,
+                )
                 for pair in pairs
             ]
 
@@ -182,13 +193,14 @@ class Transfers:
                 if "error" in result:
                     self.errors[pair] = result["error"]
                 else:
-                    self.sent += sum(each["bytes"] for each in result["rounds"])
-                    samples[pair] = read_transfer(pair, result["rounds"])
+                    rounds = ops.transfer.result(result)["rounds"]
+                    self.sent += sum(each["bytes"] for each in rounds)
+                    samples[pair] = read_transfer(pair, rounds)
                     self.mss.setdefault(pair.regions, samples[pair].mss)
         return samples
 
 
-def read_transfer(pair: NodePair, rounds: Sequence[dict[str, Any]]) -> ThroughputSample:
+def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> ThroughputSample:
     """Combine the rounds of a `transfer` operation."""
     rate, steady, ceiling, arrived = (
         max(each[key] for each in rounds) for key in ("rate", "steady", "ceiling", "bytes")

@@ -4,13 +4,14 @@ import json
 from collections.abc import Iterable
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any
 
 from meshproof.kube.cluster import Cluster
 from meshproof.model.facts import FibRoute, Forwarding, Gap, NetworkDevice
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan
+from meshproof.probes.messages import Devices
 from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_without_control
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -20,7 +21,7 @@ MAIN_TABLE = 254
 NO_TABLE = 0
 """Selects no routes, for observers that need only the devices."""
 
-READ_DEVICES = {"op": "forwarding_table", "table": NO_TABLE, "known": ""}
+READ_DEVICES = ops.forwarding_table(table=NO_TABLE, known="")
 
 PROTOCOLS = {2: "kernel", 3: "boot", 4: "static", 11: "zebra", 12: "bird", 16: "dhcp", 186: "bgp"}
 TUNNEL_KINDS = ("vxlan", "ipip")
@@ -53,7 +54,7 @@ def _read_node(
     cluster: Cluster, pod: ProbePod, shared: SharedTable[FibRoute], table: int | None
 ) -> tuple[Buckets[FibRoute], list[NetworkDevice]]:
     known = shared.known()
-    operation = READ_DEVICES | {"table": table, "known": known}
+    operation = ops.forwarding_table(table=table, known=known)
     result = run_without_control(cluster, pod, operation)
     routes = shared.read(known, result["rows"], partial(parse_route_rows, pod.region, pod.node))
     return routes, list(read_links(pod.region, pod.node, result))
@@ -78,7 +79,7 @@ def parse_route_rows(region: str, node: str, rows: str) -> Iterable[FibRoute]:
             )
 
 
-def read_links(region: str, node: str, tables: dict[str, Any]) -> Iterable[NetworkDevice]:
+def read_links(region: str, node: str, tables: Devices) -> Iterable[NetworkDevice]:
     """Yield the network devices in a result of the agent's `kernel` operation."""
     for link in tables["links"]:
         addresses = [

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -21,6 +21,7 @@ from meshproof.kube.redaction import register
 from meshproof.model.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKind, PresentedChain
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan
+from meshproof.probes.messages import Handshake, HandshakesResult, HandshakeTarget
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import (
     HTTP2_PREFACE,
@@ -29,6 +30,7 @@ from meshproof.probes.observers.tls.certificates import (
     describe_certificates,
     forged_credential,
 )
+from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -54,8 +56,6 @@ DEFAULT_CONSOLE_PATH = "/metrics"
 
 UNRELATED_SQLSTATES = ("53", "57P03", "58", "XX")
 """SQLSTATE prefixes unrelated to authentication: insufficient resources, starting up, system and internal errors."""
-
-TargetResult: TypeAlias = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -124,11 +124,9 @@ def observe_authentication(
             for region, planned in probes.items()
         }
 
-    def work(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
+    def work(cluster: Cluster, pod: ProbePod) -> HandshakesResult:
         targets = [build_target(probe, plan, credentials) for probe in probes[pod.region]]
-        return run_operation(
-            cluster, pod, {"op": "authenticate", "timeout": TIMEOUT_S, "targets": targets}, within=EXEC_TIMEOUT
-        )
+        return run_operation(cluster, pod, ops.authenticate(timeout=TIMEOUT_S, targets=targets), within=EXEC_TIMEOUT)
 
     presented: list[PresentedChain] = []
     logins: list[Login] = []
@@ -186,10 +184,10 @@ def plan_auth_probes(
         yield LoginProbe(member, DatabasePort.SQL, LoginKind.AUTHORIZED, credentials.user)
 
 
-def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredentials) -> dict[str, Any]:
+def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredentials) -> HandshakeTarget:
     """Encode a probe as a target of the agent's request."""
     sql = probe.port is DatabasePort.SQL
-    target: dict[str, Any] = {
+    target: HandshakeTarget = {
         "address": str(probe.member.address),
         "port": plan.sql_port if sql else plan.console_port,
         "name": probe.member.fqdn,
@@ -197,40 +195,36 @@ def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredent
         "protocols": [] if sql else ["h2", "http/1.1"],
     }
     if isinstance(probe, HandshakeProbe):
-        return target | {"name": probe.name, "ca": credentials.ca_pem}
-    startup = {"user": probe.user, "database": LOGIN_DATABASE}
+        return {**target, "name": probe.name, "ca": credentials.ca_pem}
+    if probe.attempt is LoginKind.PLAINTEXT and not sql:
+        return {**target, "plain": True, "request": base64.b64encode(console_request(probe, plan)).decode()}
+    login: HandshakeTarget = {**target, "startup": {"user": probe.user, "database": LOGIN_DATABASE}}
     if probe.attempt is LoginKind.PLAINTEXT:
-        payload = {"startup": startup} if sql else {"request": base64.b64encode(console_request(probe, plan)).decode()}
-        return target | {"plain": True, "upgrade": False, **payload}
+        return {**login, "plain": True, "upgrade": False}
     if probe.attempt is LoginKind.FOREIGN_NODE:
-        return target | certificate_fields(credentials.forged_node) | inter_node_fields(plan)
+        return _with_certificate(_as_inter_node(target, plan), credentials.forged_node)
     if probe.port is DatabasePort.RPC:
-        return target | certificate_fields(credentials.authorized) | inter_node_fields(plan)
+        return _with_certificate(_as_inter_node(target, plan), credentials.authorized)
     if probe.attempt is LoginKind.FOREIGN_CERTIFICATE:
-        return target | certificate_fields(credentials.forged_user) | {"startup": startup}
+        return _with_certificate(login, credentials.forged_user)
     if probe.attempt is LoginKind.PUBLISHED_PASSWORD:
-        return target | {"startup": startup, "password": PUBLISHED_PASSWORD}
+        return {**login, "password": PUBLISHED_PASSWORD}
     if probe.attempt is LoginKind.AUTHORIZED and credentials.authorized is None:
         # Send the real password only to a verified server.
-        return target | {"startup": startup, "password": credentials.password, "ca": credentials.ca_pem}
-    return (
-        target
-        | (certificate_fields(credentials.authorized) if probe.attempt is LoginKind.AUTHORIZED else {})
-        | {"startup": startup}
-    )
+        return {**login, "password": credentials.password, "ca": credentials.ca_pem}
+    return _with_certificate(login, credentials.authorized) if probe.attempt is LoginKind.AUTHORIZED else login
 
 
-def certificate_fields(credential: ClientCredential | None) -> dict[str, Any]:
-    """Return the target fields for a client certificate."""
-    return {"certificate": credential.certificate, "key": credential.key} if credential else {}
+def _with_certificate(target: HandshakeTarget, credential: ClientCredential | None) -> HandshakeTarget:
+    return {**target, "certificate": credential.certificate, "key": credential.key} if credential else target
 
 
-def inter_node_fields(plan: DatabasePlan) -> dict[str, Any]:
-    """Return the target fields for inter-node traffic: gRPC (CockroachDB) or streaming replication (PostgreSQL)."""
+def _as_inter_node(target: HandshakeTarget, plan: DatabasePlan) -> HandshakeTarget:
+    """Inter-node traffic is gRPC (CockroachDB) or streaming replication (PostgreSQL)."""
     if plan.engine == COCKROACHDB:
         request = base64.b64encode(HTTP2_PREFACE).decode("ascii")
-        return {"port": plan.rpc_port, "upgrade": False, "protocols": ["h2"], "request": request}
-    return {"startup": {"user": REPLICATOR, "replication": "true"}}
+        return {**target, "port": plan.rpc_port, "upgrade": False, "protocols": ["h2"], "request": request}
+    return {**target, "startup": {"user": REPLICATOR, "replication": "true"}}
 
 
 def console_request(probe: LoginProbe, plan: DatabasePlan) -> bytes:
@@ -240,7 +234,7 @@ def console_request(probe: LoginProbe, plan: DatabasePlan) -> bytes:
 
 
 def parse_handshake(
-    source: str, probe: HandshakeProbe, result: TargetResult, trusted: Sequence[x509.Certificate]
+    source: str, probe: HandshakeProbe, result: Handshake, trusted: Sequence[x509.Certificate]
 ) -> PresentedChain:
     """Convert the agent's handshake result to a fact."""
     chain = [x509.load_der_x509_certificate(base64.b64decode(der)) for der in result.get("chain", ())]
@@ -263,12 +257,12 @@ def parse_handshake(
         probe.name,
         tuple(describe_certificates(chain, trusted)),
         verified,
-        result.get("protocol", ""),
+        result.get("protocol") or "",
         detail,
     )
 
 
-def parse_login(source: str, probe: LoginProbe, result: TargetResult) -> Login:
+def parse_login(source: str, probe: LoginProbe, result: Handshake) -> Login:
     """Convert the agent's login result to a fact."""
     if result["outcome"] != "open":
         accepted, detail = None, connect_error(result)
@@ -280,7 +274,7 @@ def parse_login(source: str, probe: LoginProbe, result: TargetResult) -> Login:
     return Login(source, member.region, member.name, probe.port, probe.attempt, probe.user, accepted, detail)
 
 
-def classify_sql_login(result: TargetResult, *, plain: bool) -> tuple[bool | None, str]:
+def classify_sql_login(result: Handshake, *, plain: bool) -> tuple[bool | None, str]:
     """Return (accepted, detail) for an SQL login; `accepted` is None for a failure unrelated to authentication."""
     methods, code = result.get("auth_methods", []), result.get("code", "")
     message = f"{code} {result.get('message', '')}".strip()
@@ -301,7 +295,7 @@ def classify_sql_login(result: TargetResult, *, plain: bool) -> tuple[bool | Non
     return None, result.get("detail") or f"login stalled; authentication requested: {', '.join(methods) or 'none'}"
 
 
-def classify_http_response(result: TargetResult) -> tuple[bool | None, str]:
+def classify_http_response(result: Handshake) -> tuple[bool | None, str]:
     """Return (accepted, detail) for an HTTP request. Only status 200 or an HTTP/2 SETTINGS frame counts as accepted."""
     received = base64.b64decode(result["response"])
     if received[3:4] == bytes([HTTP2_SETTINGS]):
@@ -314,12 +308,12 @@ def classify_http_response(result: TargetResult) -> tuple[bool | None, str]:
     return (False, "non-HTTP response") if received else (None, "no response")
 
 
-def ssl_request_error(result: TargetResult) -> str:
+def ssl_request_error(result: Handshake) -> str:
     """Describe a declined SSLRequest; return "" if it was accepted or not sent."""
     response = result.get("declined")
     return "" if response is None else f"the server has no TLS support (SSLRequest returned {response!r})"
 
 
-def connect_error(result: TargetResult) -> str:
+def connect_error(result: Handshake) -> str:
     """Describe a failed TCP connection."""
     return f"TCP {result['outcome']}: {result.get('detail', '')}"

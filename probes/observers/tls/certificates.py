@@ -6,11 +6,11 @@ Private keys are only fingerprinted. Negative tests use forged credentials.
 import base64
 import hashlib
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from ipaddress import IPv4Address, ip_address
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -20,7 +20,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshproof.certificates import certificate_pem, key_pem, named, new_key
 from meshproof.model.facts import Certificate, DatastoreCertificate
-from meshproof.probes.runtime.agent_client import Operation
+from meshproof.probes.messages import Handshake, HandshakesResult
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.ops import Operation
 
 TIMEOUT_S = 10.0
 ALERT_TIMEOUT_S = 0.7
@@ -75,13 +77,12 @@ class TlsTarget:
     protocols: tuple[str, ...] = ("h2", "http/1.1")
 
 
-def tls_operation(targets: list[TlsTarget]) -> Operation:
+def tls_operation(targets: list[TlsTarget]) -> Operation[HandshakesResult]:
     """Build the agent operation that probes all targets concurrently."""
-    return {
-        "op": "tls",
-        "timeout": TIMEOUT_S,
-        "alert_timeout": ALERT_TIMEOUT_S,
-        "targets": [
+    return ops.tls(
+        timeout=TIMEOUT_S,
+        alert_timeout=ALERT_TIMEOUT_S,
+        targets=[
             {
                 "address": str(target.address),
                 "port": target.port,
@@ -94,10 +95,10 @@ def tls_operation(targets: list[TlsTarget]) -> Operation:
             }
             for target in targets
         ],
-    }
+    )
 
 
-def classify_handshake(result: dict[str, Any]) -> tuple[bool | None, str]:
+def classify_handshake(result: Handshake) -> tuple[bool | None, str]:
     """Return (accepted, detail) for a handshake result; `accepted` is None if undetermined.
 
     An HTTP response other than 400, 401 or 403 counts as accepted; a TLS alert or a closed connection as rejected.
@@ -135,7 +136,7 @@ class CertificateCheck:
         return DatastoreCertificate(region, seen_from, host, **vars(self))
 
 
-def presented_chain(result: Mapping[str, Any]) -> list[bytes] | None:
+def presented_chain(result: Handshake) -> list[bytes] | None:
     """Return the certificates of a handshake result (DER, leaf first); None if the result does not list them."""
     return [base64.b64decode(encoded) for encoded in result["chain"]] if "chain" in result else None
 

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from ipaddress import IPv4Address
-from typing import Any
 from urllib.parse import urlsplit
 
 from meshproof.analysis.underlay.nodes import PortPlan, PortProbeSpec, plan_port_probes
@@ -40,12 +39,15 @@ from meshproof.model.sampling import (
     choose_sample,
     remote_targets,
 )
+from meshproof.probes.messages import BatchResult, BatchSpec
 from meshproof.probes.observers.inventory import observe_inventory
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
-from meshproof.probes.runtime.agent_client import AgentRun, Operation, column, run_probe
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import AgentRun, column, run_probe
 from meshproof.probes.runtime.clocks import estimate_clock_offset
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.vantage_point import (
     SshFailed,
@@ -159,32 +161,29 @@ def _probe_from_nodes(
 
 def _operations(
     specs: Sequence[PortProbeSpec], targets: Sequence[ProbeEndpoint], clock_budget: timedelta
-) -> list[Operation]:
+) -> list[Operation[object]]:
     traces = [
-        {
-            "kind": "icmp",
-            "targets": [[str(target.address), 0, ""] for target in targets],
-            "timeout": TRACE_TIMEOUT_S,
-            "tries": TRACE_TRIES,
-            "ttl": ttl,
-        }
+        BatchSpec(
+            kind="icmp",
+            targets=[(str(target.address), 0, "") for target in targets],
+            timeout=TRACE_TIMEOUT_S,
+            tries=TRACE_TRIES,
+            ttl=ttl,
+        )
         for ttl in range(1, MAX_HOPS + 1)
     ]
-    connects = {
-        "kind": "connect",
-        "targets": [[str(spec.target.address), spec.port, ""] for spec in specs],
-        "timeout": CONNECT_TIMEOUT_S,
-    }
+    connects = BatchSpec(
+        kind="connect", targets=[(str(spec.target.address), spec.port, "") for spec in specs], timeout=CONNECT_TIMEOUT_S
+    )
     return [
-        {
-            "op": "clock",
-            "rounds": CLOCK_ROUNDS,
-            "target_rtt": CLOCK_TARGET_RTT_S,
-            "tolerance": clock_budget.total_seconds() / 2,
-            "timeout": CLOCK_TIMEOUT_S,
-        },
-        {"op": "read", "files": [f"/proc/sys/{name.replace('.', '/')}" for name in SETTINGS]},
-        {"op": "probe", "batches": [*traces, connects]},
+        ops.clock(
+            rounds=CLOCK_ROUNDS,
+            target_rtt=CLOCK_TARGET_RTT_S,
+            tolerance=clock_budget.total_seconds() / 2,
+            timeout=CLOCK_TIMEOUT_S,
+        ),
+        ops.read(files=[f"/proc/sys/{name.replace('.', '/')}" for name in SETTINGS]),
+        ops.probe(batches=[*traces, connects]),
     ]
 
 
@@ -202,9 +201,9 @@ def read_run(
     traces: tuple[Traceroute, ...] = ()
     port_probes: tuple[UnderlayPortProbe, ...] = ()
     if "error" not in files and pod.on_host:
-        settings = tuple(read_settings(pod, files["contents"]))
+        settings = tuple(read_settings(pod, ops.read.result(files)["contents"]))
     if "error" not in probes and pod.on_host:
-        *by_ttl, connects = probes["batches"]
+        *by_ttl, connects = ops.probe.result(probes)["batches"]
         traces = tuple(
             read_trace(pod.endpoint, target, [_hop_result(batch, index) for batch in by_ttl])
             for index, target in enumerate(targets)
@@ -215,11 +214,11 @@ def read_run(
                 specs, column(connects, "outcome"), column(connects, "detail"), strict=True
             )
         )
-    offset = None if "error" in clock else read_clock(pod, clock["rounds"])
+    offset = None if "error" in clock else read_clock(pod, ops.clock.result(clock)["rounds"])
     return _NodeResult(traces, port_probes, settings, offset, tuple(gaps))
 
 
-def _hop_result(batch: dict[str, Any], index: int) -> tuple[ProbeOutcome, str | None, str]:
+def _hop_result(batch: BatchResult, index: int) -> tuple[ProbeOutcome, str | None, str]:
     """Return one target's outcome, ICMP error source and error detail."""
     outcome, offender, detail = (column(batch, name)[index] for name in ("outcome", "offender", "detail"))
     return ProbeOutcome(outcome), offender, detail or ""
@@ -372,12 +371,12 @@ def _connect(vantage: VantagePoint, targets: Sequence[tuple[str, int]]) -> list[
     timeout = INTERNET_TIMEOUT_S if vantage.kind is VantageKind.INTERNET else CONNECT_TIMEOUT_S
     if not vantage.command:
         return connect_from_runner(targets, timeout)
-    batch: dict[str, Any] = {"kind": "connect", "targets": [[*target, ""] for target in targets], "timeout": timeout}
+    batch = BatchSpec(kind="connect", targets=[(*target, "") for target in targets], timeout=timeout)
     if vantage.address is not None:
         batch["source"] = str(vantage.address)
-    response = run_agent_at(vantage, [{"op": "probe", "batches": [batch]}], within=AGENT_TIMEOUT).operations[0]
+    response = run_agent_at(vantage, [ops.probe(batches=[batch])], within=AGENT_TIMEOUT).operations[0]
     if "error" in response:
         raise ProbeError(f"{vantage.name}: {response['error']}")
-    (result,) = response["batches"]
+    (result,) = ops.probe.result(response)["batches"]
     results = zip(column(result, "outcome"), column(result, "detail"), strict=True)
     return [(ProbeOutcome(outcome), detail or "") for outcome, detail in results]

@@ -38,7 +38,7 @@ def beat(monkeypatch, replies, *, seconds=1, limit=100):
 @pytest.mark.parametrize(
     ("replies", "blackouts"),
     [
-        (".xxxx..xxxxx.", [[1, 4], [7, 5]]),
+        (".xxxx..xxxxx.", [(1, 4), (7, 5)]),
         (".xxx.xxx.", []),
         (".llllll.", []),
         ("xxxx.xxxx", []),

@@ -218,7 +218,7 @@ def test_falls_back_to_source_on_other_python(make_pod, monkeypatch):
 
 
 def test_crash_includes_stderr(make_pod):
-    with pytest.raises(AgentCrashed, match="KeyError"):
+    with pytest.raises(AgentCrashed, match="ValueError: unknown operation"):
         make_pod().run({"op": "no such operation"})
 
 
