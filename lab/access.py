@@ -15,11 +15,10 @@ from meshproof.lab.state import Lab
 from meshproof.lab.topology import ADMIN_ADDRESS, INTERNET, UNAUTHORIZED_ADDRESS, LabRegion, LabTopology
 from meshproof.model.fleet import VantageKind, VantagePoint
 from meshproof.model.suggestions import did_you_mean
+from meshproof.paths import IMPORT_ROOT
 from meshproof.provision.errors import ProvisionError
 
 ROUTER = "vpc"
-
-_PROJECT = Path(__file__).parents[2]
 
 
 @dataclass(frozen=True)
@@ -155,7 +154,7 @@ class LabAccess:
 
 def python_module(name: str, *arguments: str) -> list[str]:
     """Return the command line that runs a project module from any working directory."""
-    return ["env", f"PYTHONPATH={_PROJECT}", "PYTHONSAFEPATH=1", sys.executable, "-m", name, *arguments]
+    return ["env", f"PYTHONPATH={IMPORT_ROOT}", "PYTHONSAFEPATH=1", sys.executable, "-m", name, *arguments]
 
 
 def environment() -> dict[str, str]:

@@ -15,7 +15,6 @@ import sys
 import time
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshproof.lab.database import certificates as database_certificates
@@ -31,6 +30,7 @@ from meshproof.lab.state import DEAD, Lab, LabState, write_state
 from meshproof.lab.topology import LabTopology, with_real_cni
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.plan import Cni
+from meshproof.paths import IMPORT_ROOT
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret
 from meshproof.provision.lab_options import KUBEADM_OPERATOR
@@ -45,7 +45,6 @@ START_TIMEOUT = timedelta(minutes=15)
 _LOOPBACK = "127.0.0.1"
 _POLL_INTERVAL_MS = 20
 _BACKLOG = 256
-_PROJECT = Path(__file__).parents[2]
 _STAGE_MESSAGES = {
     Stage.FABRIC: "booting the nodes, then kubeadm init and join",
     Stage.API: "Kubernetes is up, waiting for the mesh, pods and DNS",
@@ -254,7 +253,7 @@ def _start_container(folder: LabFolder, listeners: tuple[int, ...], launched_at:
 def _container_environment() -> dict[str, str]:
     """Return this process's environment without PYTHON* settings, and with the project first on PYTHONPATH."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
-    modules = filter(None, (str(_PROJECT), os.environ.get("PYTHONPATH")))
+    modules = filter(None, (str(IMPORT_ROOT), os.environ.get("PYTHONPATH")))
     return {
         **inherited,
         "PATH": search_path(),

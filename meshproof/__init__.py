@@ -7,6 +7,11 @@ The types of the facts are in `meshproof.model.facts`.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from meshproof import paths
+
+if paths.TOP_LEVEL != paths.PACKAGE:
+    __path__.append(str(paths.TOP_LEVEL))
+
 if TYPE_CHECKING:
     from meshproof.fixtures.checks import requirement as requirement
     from meshproof.model.facts.findings import gap_findings as gap_findings

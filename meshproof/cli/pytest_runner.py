@@ -4,14 +4,12 @@ import os
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import NoReturn
 
 import click
 
 from meshproof.model.suites import added_suites
-
-_PACKAGE = Path(__file__).parents[1]
+from meshproof.paths import IMPORT_ROOT, TOP_LEVEL
 
 LOG_LEVEL = "meshproof.log_level"
 """The key of --log-level in `click.Context.meta`."""
@@ -67,8 +65,8 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
         options: values of long options, by click's parameter name.
         arguments: passed on unchanged.
     """
-    command = [sys.executable, "-P", "-m", "pytest", str(_PACKAGE / "suites"), "-c", str(_PACKAGE / "pytest.ini")]
-    command += ["-o", f"pythonpath={shlex.quote(str(_PACKAGE.parent))}"]  # this copy, also if it is not installed
+    command = [sys.executable, "-P", "-m", "pytest", str(TOP_LEVEL / "suites"), "-c", str(TOP_LEVEL / "pytest.ini")]
+    command += ["-o", f"pythonpath={shlex.quote(str(IMPORT_ROOT))}"]  # this copy, also if it is not installed
     # pytest would load the conftest.py of every folder above an added suite, which belongs to other tests.
     command += ["--noconftest", "-p", "meshproof.fixtures.plugin", "--brief"]
     command += [f"--suite={folder}" for folder in added_suites()]

@@ -9,8 +9,9 @@ from pathlib import Path
 from types import ModuleType
 
 from meshproof.model.errors import MeshproofError
+from meshproof.paths import TOP_LEVEL
 
-SUITES = Path(__file__).parents[1] / "suites"
+SUITES = TOP_LEVEL / "suites"
 PACKAGE = "meshproof.suites"
 
 _added: dict[str, Path] = {}

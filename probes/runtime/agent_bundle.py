@@ -5,8 +5,9 @@ import re
 import zlib
 from functools import cache
 from importlib.util import MAGIC_NUMBER
-from pathlib import Path
 from threading import Lock
+
+from meshproof.paths import PACKAGE, TOP_LEVEL
 
 AGENT, RELAY = "meshproof.probes.agent.multiplexer", "meshproof.probes.agent.relay"
 """The entry points: modules with a function `run_from_stdin`."""
@@ -53,7 +54,8 @@ def agent_modules(entry: str = AGENT) -> dict[str, str]:
     while pending:
         if (name := pending.pop()) not in modules:
             parts = name.split(".")
-            text = Path(__file__).parents[2].joinpath(*parts[1:]).with_suffix(".py").read_text("utf-8")
+            folder = PACKAGE if (PACKAGE / parts[1]).is_dir() else TOP_LEVEL
+            text = folder.joinpath(*parts[1:]).with_suffix(".py").read_text("utf-8")
             modules |= {".".join(parts[:length]): "" for length in range(1, len(parts))}
             modules[name] = _TYPE_IMPORT.sub(lambda match: "\n" * match[0].count("\n"), text)
             pending += re.findall(r"(?m)^ *from (meshproof\S+) import", modules[name])

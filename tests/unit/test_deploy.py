@@ -20,10 +20,10 @@ def test_workflow_passes_actionlint():
 
 
 def test_build_context_has_every_source_of_the_wheel():
-    wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
+    build = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
     patterns = (ROOT / "examples/deploy/Dockerfile.dockerignore").read_text().splitlines()
-    links = [path.name for path in (ROOT / "meshproof").iterdir() if path.is_symlink()]
-    assert {f"!{name}" for name in (*wheel["packages"], *links)} <= set(patterns)
+    sources = (*build["only-include"], *build["targets"]["wheel"]["force-include"])
+    assert {f"!{name}" for name in sources} <= set(patterns)
 
 
 def test_runner_gets_only_the_roles_of_the_verifier(capsys):
