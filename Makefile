@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all test test-slow test-clouds check docs prove sweep bench lab-up lab-down schema verdicts lock clean
+.PHONY: help setup demo verify verify-all test test-lab test-clouds check docs prove sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -29,7 +29,7 @@ help: ## List the targets
 	@echo '  PROFILE=...   profile for lab-up (default: aws-calico)       make lab-up PROFILE=azure-cilium'
 
 setup: ## Install missing system tools (apt) and Python packages (.venv)
-	@.ci/setup.sh --test
+	@.ci/setup.sh --all
 
 # The recording has violations, so exit code 1 is the expected one.
 demo: ## Write the reports for a recording of a broken mesh; needs neither Linux nor root
@@ -46,16 +46,16 @@ verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD 
 		$(AS_ROOT) $(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all --accept-quorum-loss all $(ARGS) || exit; \
 	done
 
-test: ## Run the project's tests, which include a sample of the faults
+test: ## Run the tests that need neither Kubernetes nor root
 	@.ci/setup.sh --test
-	@$(AS_ROOT) --if-possible $(PYTEST) $(TESTS) -n auto -m 'not slow' $(ARGS)
+	@$(PYTEST) $(TESTS) --ignore tests/lab -m 'not needs_root' -n auto $(ARGS)
 
-test-slow: ## Run the long lab tests, which do not fit in CI's 25 minutes
-	@.ci/setup.sh --test
-	@$(AS_ROOT) $(PYTEST) tests/lab -m slow $(ARGS)
+test-lab: ## Run the other tests, as root: labs, a sample of the faults, and the README's commands
+	@.ci/setup.sh --all
+	@$(AS_ROOT) $(PYTEST) $(TESTS) -m needs_root $(ARGS)
 
 test-clouds: ## Test provisioning: real boto3 and az against doubles, then end to end on lab nodes
-	@.ci/setup.sh --test
+	@.ci/setup.sh --all
 	@.ci/test-clouds.sh $(ARGS)
 
 check: docs ## Lint, format, types, import directions and the manual
@@ -71,15 +71,15 @@ docs: ## Build the manual in site/; a broken link or anchor is an error
 	@NO_MKDOCS_2_WARNING=1 $(PYTHON_BIN) -m mkdocs build
 
 prove: ## Inject every fault in the catalogue and verify that it is detected (reports/proof.md)
-	@.ci/setup.sh --test
+	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.prove $(ARGS)
 
 sweep: ## Fail each API and exec request in turn and verify that no verdict flips (reports/sweep.json)
-	@.ci/setup.sh --test
+	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.sweep $(ARGS)
 
 bench: ## Measure speed and memory side by side with the baseline commit (reports/bench.json)
-	@.ci/setup.sh --test
+	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.bench $(ARGS)
 
 lab-up: ## Start the lab NAME and leave it running
@@ -103,7 +103,7 @@ lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="
 	@$(LOCK) --extra aws --extra capture --extra figures --extra lab -o requirements.txt
 	@$(LOCK) --all-extras --constraint requirements.txt --no-annotate -o requirements-dev.txt
 
-clean: ## Remove reports and caches; .venv stays
+clean: ## Remove reports and caches; .venv and tracked files stay
 	@find . -path ./.venv -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +
 	@rm -rf site .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
-	@find reports -mindepth 1 -maxdepth 1 ! -name README.md -exec rm -rf {} +
+	@find reports -mindepth 1 -maxdepth 1 ! -name README.md ! -name bench.json -exec rm -rf {} +

@@ -4,7 +4,8 @@
 #     .ci/setup.sh              what the suites and the lab need; fails at once if no lab can start here
 #     .ci/setup.sh --no-lab     what the suites need for existing clusters: no programs, and no package of the lab
 #     .ci/setup.sh --dev        all Python packages, including those that check this project, but no programs
-#     .ci/setup.sh --test       all Python packages and, as far as possible, the programs of the lab and the tests
+#     .ci/setup.sh --test       all Python packages and, as far as possible, the programs of `make test`
+#     .ci/setup.sh --all        the same and, if a lab can start here, what the lab and its tests need
 #
 # lab/runtime/programs.txt lists the programs. PYTHON selects the interpreter for .venv.
 set -eu
@@ -47,9 +48,9 @@ can_make_venvs() {
 
 # Print the Debian packages of the missing programs of the given users.
 missing_packages() {
-    while read -r user program packages; do
-        case " $* " in *" $user "*) have_program "$program" || printf '%s ' "$packages" ;; esac
-    done <lab/runtime/programs.txt
+    grep -E "^([a-z-]+,)*($(echo "$*" | tr ' ' '|'))[, ]" lab/runtime/programs.txt | while read -r _ program packages; do
+        have_program "$program" || printf '%s ' "$packages"
+    done
 }
 
 # Debian packages venv separately.
@@ -174,19 +175,21 @@ case ${1-} in
     make_venv
     install_requirements requirements.txt requirements-dev.txt
     ;;
---test)
-    users='lab test'
-    check_machine || { users=test && log "the tests that need a lab will be skipped"; }
+--test | --all)
+    users=test
+    if [ "$1" = --all ] && check_machine; then
+        users='lab test test-lab'
+    fi
     install_packages "$(missing_packages "$users" && missing_venv)"
     # Separately: Ubuntu has no such package, and that must not keep the others from being installed.
     install_packages "$(missing_packages browser)"
-    require_programs "$users" || [ "$users" = test ]
+    require_programs "$users" || { [ "$users" = test ] && log "The tests that need them will be skipped."; }
     make_venv
     install_requirements requirements.txt requirements-dev.txt
     [ "$users" = test ] || build_node_image
     ;;
 *)
-    log "unknown option $1; expected --no-lab, --dev or --test"
+    log "unknown option $1; expected --no-lab, --dev, --test or --all"
     exit 2
     ;;
 esac

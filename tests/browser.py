@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -13,6 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import websocket
+
+from tests.programs import require_program
 
 PROGRAMS = ("chromium-headless-shell", "chromium", "google-chrome")
 FLAGS = (
@@ -78,8 +79,7 @@ class Browser:
 @contextmanager
 def chromium(profile: Path) -> Iterator[Browser]:
     """Start a browser that can resolve no host."""
-    program = next(filter(shutil.which, PROGRAMS), None)
-    assert program, f"none of {', '.join(PROGRAMS)} is on PATH; on Debian, `make test` installs the first"
+    program = require_program(*PROGRAMS)
     command = [program, *FLAGS, f"--user-data-dir={profile}", *(["--no-sandbox"] if os.geteuid() == 0 else [])]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True) as process:
         try:

@@ -1,10 +1,12 @@
-"""Hypothesis settings: no deadlines, and the same examples in every run.
+"""Settings and fixtures for all tests.
 
-Set HYPOTHESIS_PROFILE=search to generate new examples.
+Hypothesis has no deadlines, and the same examples in every run. Set HYPOTHESIS_PROFILE=search for new ones.
 """
 
 import os
+import time
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab"]
@@ -18,4 +20,20 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "deterministic"))
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "slow: a long lab test, which `make test-slow` runs and `make test` omits")
+    config.addinivalue_line("markers", "needs_root: `make test-lab` runs it, and `make test` does not")
+
+
+def pytest_itemcollected(item):
+    if item.nodeid.startswith("tests/lab/"):
+        item.add_marker("needs_root")  # the fixture `home` explains why a lab cannot start
+    elif item.get_closest_marker("needs_root") and os.geteuid() != 0:
+        item.add_marker(pytest.mark.skip(reason="needs root"))
+
+
+@pytest.fixture
+def fake_clock(monkeypatch):
+    """Make `time.sleep` return at once and advance `time.monotonic`, for code that polls a double until a timeout."""
+    monotonic = time.monotonic
+    slept = []
+    monkeypatch.setattr(time, "sleep", slept.append)
+    monkeypatch.setattr(time, "monotonic", lambda: monotonic() + sum(slept))

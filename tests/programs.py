@@ -1,6 +1,7 @@
 """A pytest plugin that hides the programs that .ci/setup.sh does not install.
 
 A test that calls one fails here as it would on a new machine. To fix that, add it to lab/runtime/programs.txt.
+A test that calls a declared program that is not installed, as for a user without sudo, is skipped, except in CI.
 """
 
 import os
@@ -14,7 +15,7 @@ import pytest
 from meshproof.lab.runtime.host import programs, search_path
 
 LAB_PATH = "MESHPROOF_TEST_LAB_PATH"
-"""The variable with the PATH for shared labs, which lacks the programs that only `make test` installs."""
+"""The variable with the PATH for shared labs, which lacks the programs that only tests need."""
 PREREQUISITES = ("git", "make", "python3-minimal")
 """Debian packages that the README requires."""
 _DIRECTORIES = {"/bin", "/sbin", "/usr/bin", "/usr/sbin"}
@@ -28,7 +29,29 @@ def pytest_configure(config):
         directory.chmod(0o755)  # some tests drop privileges
         config.add_cleanup(lambda: (patch.undo(), shutil.rmtree(directory)))
         patch.setenv(LAB_PATH, restricted_path(directory / "lab", "lab"))
-        patch.setenv("PATH", restricted_path(directory, "lab", "test", "browser"))
+        patch.setenv("PATH", restricted_path(directory, "lab", "test", "test-lab", "browser"))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call():
+    try:
+        return (yield)
+    except FileNotFoundError as error:
+        if error.filename in programs("test"):
+            require_program(error.filename)
+        raise
+
+
+pytest_runtest_setup = pytest_runtest_call
+
+
+def require_program(*alternatives: str) -> str:
+    """Return the path of the first installed program. Without one, skip the test, or fail it in CI."""
+    for name in alternatives:
+        if path := shutil.which(name, path=search_path()):
+            return path
+    end_test = pytest.fail if os.environ.get("CI") else pytest.skip
+    return end_test(f"needs {' or '.join(alternatives)}: run `make setup` with sudo")
 
 
 def restricted_path(directory: Path, *users: str) -> str:

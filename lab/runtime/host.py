@@ -49,7 +49,8 @@ def sudo_command() -> str:
 def programs(*users: str) -> dict[str, list[str]]:
     """Return the Debian packages of each program that programs.txt declares for the users, such as "lab"."""
     rows = map(str.split, Path(__file__).with_name("programs.txt").read_text().splitlines())
-    return {name: row[2:] for row in rows if row and row[0] in users for name in row[1].split("|")}
+    needed = (row for row in rows if row and set(row[0].split(",")) & set(users))
+    return {name: row[2:] for row in needed for name in row[1].split("|")}
 
 
 def search_path() -> str:

@@ -122,7 +122,6 @@ def test_host_network_is_unchanged(home):
     assert not lab.folder.path.exists()
 
 
-@pytest.mark.slow
 def test_four_labs_run_concurrently():
     labs = [start(name, Stage.FABRIC) for name in ("north", "east", "south", "west")]
     try:

@@ -65,7 +65,6 @@ def small_run(no_shared_lab, tmp_path):
 
 
 @pytest.mark.parametrize(("signum", "exit_code"), [(signal.SIGTERM, 2), (signal.SIGKILL, -signal.SIGKILL)])
-@pytest.mark.slow
 def test_lab_stops_with_run(small_run, tmp_path, signum, exit_code):
     for line in small_run.stdout:
         if "small is up" in line:

@@ -8,6 +8,7 @@ from textwrap import dedent
 import pytest
 
 from meshproof.lab.runtime.host import search_path
+from tests.programs import require_program
 from tests.shared_lab import skip_without_lab
 
 UNSHARE = (
@@ -27,12 +28,11 @@ def ip(name, *commands):
 @pytest.fixture(scope="session")
 def contained(pytestconfig):
     """Run a Python script in fresh namespaces and return its stdout."""
+    for program in ("unshare", "ip", "nft", "ping"):
+        require_program(program)
     options = {"cwd": pytestconfig.rootpath, "env": {"PATH": search_path()}, "capture_output": True, "text": True}
-    try:
-        if (probe := subprocess.run([*UNSHARE, "ip", "link", "set", "lo", "up"], **options)).returncode:
-            skip_without_lab(probe.stderr.strip())
-    except FileNotFoundError:
-        skip_without_lab("unshare is not installed")
+    if (probe := subprocess.run([*UNSHARE, "ip", "link", "set", "lo", "up"], **options)).returncode:
+        skip_without_lab(probe.stderr.strip())
 
     def run(script):
         result = subprocess.run([*UNSHARE, sys.executable, "-c", PREAMBLE + dedent(script)], **options)

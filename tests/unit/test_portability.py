@@ -36,8 +36,6 @@ LINUX_ONLY = re.compile(
     re.VERBOSE,
 )
 ALLOWED = {
-    ("fixtures/outage_lab.py", "sched_getaffinity"),  # only with a lab
-    ("fixtures/outage_lab.py", "setpriv"),
     ("probes/observers/reachability/idle.py", '"/proc'),  # read on the node
     ("probes/observers/underlay/nodes.py", '"/proc'),  # read on the node
 }
@@ -46,7 +44,7 @@ NOT_IMPORTABLE = ("meshproof.lab", "meshproof.probes.agent", "asyncssh", "grpcli
 
 def test_runner_code_names_no_linux_only_interface():
     found = {(name, match) for name in SOURCES for match in LINUX_ONLY.findall((ROOT / name).read_text())}
-    assert found <= ALLOWED
+    assert found == ALLOWED
 
 
 def test_runner_code_imports_without_the_lab_and_the_agent():

@@ -87,7 +87,6 @@ def crash_at(outages, outage, point):
 
 
 @pytest.mark.parametrize("mode", [OutageMode.POWER, OutageMode.HANG])
-@pytest.mark.slow
 def test_journal_heals_after_crash_at_any_point(lab, fleet, outages, mode):
     point = 0
     while crash_at(outages, OutageRequest(mode, (LOST,)), point):

@@ -202,7 +202,6 @@ def test_kubeconfig_is_private_and_expires(install, capsys):
     assert not any(token in output for token in tokens)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)  # a whole run
 @pytest.mark.parametrize("tier", ["read-only", "probes", "node-access"])
 def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
@@ -218,7 +217,6 @@ def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
         assert predicted[row["id"]] in (actual, "conditional"), row["id"]
 
 
-@pytest.mark.slow
 @pytest.mark.changes_lab
 @pytest.mark.timeout(900)  # an installation, two whole runs and an outage
 def test_commands_of_the_readme(lab, fleet, admins, tmp_path):
@@ -277,7 +275,6 @@ def test_commands_of_the_readme(lab, fleet, admins, tmp_path):
     assert {verdicts[each] for each in ("NET-ROUTE-008", "DB-FORM-001", "DB-SURV-001")} == {"met"}
 
 
-@pytest.mark.slow
 def test_a_lab_grants_the_rules_of_an_added_suite(fleet, admins, lab, meshproof):
     try:
         assert meshproof("doctor", str(lab.folder.environment), "--suite", "examples/team-suite").returncode != 4

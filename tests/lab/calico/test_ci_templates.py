@@ -4,7 +4,6 @@ import os
 import subprocess
 import sys
 
-import pytest
 import yaml
 
 from meshproof.reporting.loader import load_run
@@ -13,7 +12,6 @@ from tests.paths import ROOT
 REQUIREMENTS = ("NET-ROUTE-005", "NET-ROUTE-008", "NET-ADDR-005", "NET-MTU-001", "MESH-CP-002")
 
 
-@pytest.mark.slow
 def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
     document = yaml.safe_load(lab.folder.environment.read_text())
     del document["provider"], document["kubeconfig"]
@@ -49,4 +47,4 @@ def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
     for family in ("forwarding", "inventory", "mtu"):  # the probe pods differ
         assert len({(run.folder / f"facts/{family}.json").read_text() for run in (first, second)}) == 2
     for run in (first, second):
-        assert meshproof("verify", run.folder, "--allowed-signers", tmp_path / "signers").returncode == 0
+        assert meshproof("verify-report", run.folder, "--allowed-signers", tmp_path / "signers").returncode == 0

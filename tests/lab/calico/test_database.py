@@ -227,7 +227,6 @@ def test_rejects_node_certificate_for_root(members):
 
 
 @pytest.mark.changes_lab
-@pytest.mark.slow
 def test_failover_and_rejoin_after_primary_is_killed(members):
     primary = members.wait_healthy()
     members.query(primary, "CREATE TABLE failover (n int)")
@@ -250,7 +249,6 @@ def test_failover_and_rejoin_after_primary_is_killed(members):
 
 
 @pytest.mark.changes_lab
-@pytest.mark.slow
 def test_failover_after_graceful_shutdown(members):
     primary = members.wait_healthy()
     members.scale(primary, 0)

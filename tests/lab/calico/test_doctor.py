@@ -40,7 +40,6 @@ def revoked(lab, name):
         control.replace(EAST, path, role)
 
 
-@pytest.mark.slow
 def test_prediction_agrees_with_a_run(lab, attached, meshproof, tmp_path, capsys):
     file = attached(labels={"team": "network"}, pull_secret="registry")
     main(["doctor", file, "--json"])

@@ -3,8 +3,6 @@
 import json
 from contextlib import closing
 
-import pytest
-
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.transport import Transport
 from meshproof.lab.calico.resources import cluster_object
@@ -36,7 +34,6 @@ def test_only_reads_and_requests_no_secret(lab, tmp_path, monkeypatch):
     assert not [path for _, path in requests if "secrets" in path]
 
 
-@pytest.mark.slow
 def test_run_reports_policy_hole_that_predates_the_draft(lab, meshproof, tmp_path):
     path, region = tmp_path / "draft.yaml", next(iter(lab.state.api))
     assert init(lab, path) == 0

@@ -9,7 +9,6 @@ import sys
 import pytest
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it uses sudo only on Linux")
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 USER = 12345
 
 
@@ -45,7 +44,7 @@ def test_user_without_sudo_is_pointed_to_the_demo(tmp_path, script):
     assert run_as_user(tmp_path, "exit 1", script, "--if-possible", "echo", "ran").stdout == "ran\n"
 
 
-@needs_root
+@pytest.mark.needs_root
 def test_owner_gets_the_files_even_after_sigterm(tmp_path, script):
     os.chown(tmp_path, USER, USER)
     command = [script, "sh", "-c", "mkdir reports cache && touch reports/a cache/a && echo ready && exec cat"]

@@ -18,7 +18,7 @@ FAKE_PYTHON = """\
 #!/bin/sh
 [ "$1" = -c ] && exit 0
 [ "$1" = -B ] && exec test ! -e unsuitable-machine
-[ "$2" = meshproof.lab.kubeadm.rootfs ] && exit 0
+[ "$2" = meshproof.lab.kubeadm.rootfs ] && exec touch node-image
 [ "$3" = config ] && exec cat pip.conf
 echo "$@" >>"$(dirname "$0")/../../calls"
 [ ! -e "$(dirname "$0")/../../offline" ]
@@ -27,7 +27,7 @@ FILES = {
     ".venv/bin/python": FAKE_PYTHON,
     "requirements.txt": "a==1\n",
     "requirements-dev.txt": "b==1\n",
-    "lab/runtime/programs.txt": "lab for-lab for-lab\ntest for-test for-test\nbrowser b|for-html for-html\n",
+    "lab/runtime/programs.txt": "lab for-lab for-lab\ntest-lab,test for-test for-test\nbrowser b|for-html for-html\n",
     ".ci/as-root.sh": '#!/bin/sh\ntouch privileged\n[ "$1" != --if-possible ] || shift\nexec "$@"\n',
     ".ci/install-packages.sh": "[ ! -e no-root ] && cd bin && for name; do install /dev/null $name; done\n",
     "bin/apt-get": "",
@@ -80,7 +80,13 @@ def test_second_run_installs_nothing(checkout: Path) -> None:
 
 @pytest.mark.parametrize(
     ("mode", "programs"),
-    [("", {"for-lab"}), ("--test", {"for-lab", "for-test", "for-html"}), ("--dev", set()), ("--no-lab", set())],
+    [
+        ("", {"for-lab"}),
+        ("--test", {"for-test", "for-html"}),
+        ("--all", {"for-lab", "for-test", "for-html"}),
+        ("--dev", set()),
+        ("--no-lab", set()),
+    ],
 )
 def test_mode_installs_its_programs(checkout: Path, mode: str, programs: set[str]) -> None:
     assert run_setup(checkout, mode)[0] == 0
@@ -94,10 +100,29 @@ def test_installs_nothing_for_a_lab_that_cannot_start(checkout: Path, obstacle: 
     assert installed(checkout) == set()
 
 
-def test_tests_are_set_up_without_a_lab(checkout: Path) -> None:
+def test_make_test_needs_neither_root_nor_the_node_image(checkout: Path) -> None:
+    run_setup(checkout, "--test")
+    (checkout / "privileged").unlink()
+    assert run(checkout, "make", "test") == (0, [])
+    assert not (checkout / "privileged").exists()
+    assert not (checkout / "node-image").exists()
+
+
+def test_make_clean_keeps_the_tracked_reports(checkout: Path) -> None:
+    ignored = (ROOT / ".gitignore").read_text().splitlines()
+    tracked = {checkout / line.removeprefix("!") for line in ignored if line.startswith("!reports/")}
+    (checkout / "reports/a-run").mkdir(parents=True)
+    for file in tracked:
+        file.touch()
+    run(checkout, "make", "clean")
+    assert set(checkout.glob("reports/*")) == tracked
+
+
+@pytest.mark.parametrize("mode", ["--test", "--all"])
+def test_tests_are_set_up_without_a_lab(checkout: Path, mode: str) -> None:
     (checkout / "unsuitable-machine").touch()
     (checkout / "no-root").touch()
-    code, calls = run_setup(checkout, "--test")
+    code, calls = run_setup(checkout, mode)
     assert (code, len(calls)) == (0, 2)
 
 

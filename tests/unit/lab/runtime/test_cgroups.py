@@ -85,6 +85,7 @@ def frozen():
     cgroups.remove([group])
 
 
+@pytest.mark.needs_root
 def test_stop_ends_a_frozen_process(frozen, tmp_path):
     process, group = frozen
     running = state.LabState("frozen", "", state.Process.of(process.pid), "", {}, cgroups=[str(group)])
@@ -92,6 +93,7 @@ def test_stop_ends_a_frozen_process(frozen, tmp_path):
     assert not group.exists()
 
 
+@pytest.mark.needs_root
 def test_reaper_ends_a_frozen_process(frozen, root, monkeypatch):
     process, group = frozen
     monkeypatch.setattr(cgroups, "parents", lambda *_: [group.parent])

@@ -39,7 +39,7 @@ def test_user_is_given_the_command_under_sudo(monkeypatch):
     assert "meshproof demo" in refusal()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.needs_root
 def test_container_is_refused_before_anything_is_installed(pytestconfig):
     without_privileges = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-all"]
     without_packages = [sys.executable, "-S", "-m", "meshproof.lab.runtime.host"]
@@ -72,4 +72,5 @@ def test_tests_find_only_declared_programs():
 def test_programs_of_the_tests_are_hidden_from_the_lab():
     path = os.environ[LAB_PATH]
 
-    assert [name for name in host.programs("test", "browser") if shutil.which(name, path=path)] == []
+    only_for_tests = host.programs("test", "test-lab", "browser").keys() - host.programs("lab")
+    assert [name for name in only_for_tests if shutil.which(name, path=path)] == []

@@ -95,6 +95,7 @@ def may_capture():
         pytest.skip("capturing needs CAP_NET_RAW")
 
 
+@pytest.mark.needs_root
 @pytest.mark.usefixtures("may_capture")
 def test_capture_applies_filter(pod, listeners):
     # No other test sends to 127.66.0.0/16.
@@ -120,6 +121,7 @@ def test_capture_applies_filter(pod, listeners):
     assert "error" in pod.run({"op": "stop", "name": name}).operations[0]
 
 
+@pytest.mark.needs_root
 @pytest.mark.usefixtures("may_capture")
 def test_full_capture_counts_lost_packets(pod):
     name = f"capture-{secrets.token_hex(4)}"

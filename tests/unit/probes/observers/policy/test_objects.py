@@ -314,6 +314,7 @@ def test_spoofing_needs_capture_permission(loopback_mesh):
     assert set(added) == {None}
 
 
+@pytest.mark.needs_root
 def test_spoofs_from_each_region(loopback_mesh):
     try:
         socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW).close()

@@ -8,17 +8,8 @@ import pytest
 import yaml
 
 from meshproof.lab.faults.model import Patch
-from meshproof.provision.lab_options import AWS_CALICO
-from tests.shared_lab import LabSpec
-
-pytestmark = pytest.mark.slow
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
-
-
-@pytest.fixture(scope="module")
-def lab(shared_lab):
-    return shared_lab.get(LabSpec(AWS_CALICO, regions=2, database=True))
 
 
 @pytest.fixture

@@ -10,10 +10,6 @@ from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import flows
 from meshproof.lab.faults.model import Create
 from meshproof.lab.faults.steps.node import drop_on_node, ip_add
-from meshproof.provision.lab_options import AWS_CALICO
-from tests.shared_lab import LabSpec
-
-pytestmark = pytest.mark.slow
 
 EAST, OTHER = "us-east-1", "us-east-2"
 SOURCE, TARGET = f"database@{EAST}", f"database@{OTHER}:26257"
@@ -23,11 +19,6 @@ DENY = {
     "metadata": {"name": "no-demo"},
     "spec": {"order": 1, "selector": 'app == "demo"', "types": ["Ingress"], "ingress": [{"action": "Deny"}]},
 }
-
-
-@pytest.fixture(scope="module")
-def lab(shared_lab):
-    return shared_lab.get(LabSpec(AWS_CALICO, regions=2, database=True))
 
 
 @pytest.fixture(scope="module")

@@ -1,0 +1,193 @@
+"""The disruptive DNS checks, against a model of each region's DNS servers and database pods."""
+
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import timedelta
+from ipaddress import IPv4Address
+from itertools import count
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from meshproof.analysis.dns.zones import shared_zone
+from meshproof.kube.errors import DeadlineExceeded, ProbeError
+from meshproof.model.facts import DnsResponse, ProbeOutcome
+from meshproof.model.verdict import Outcome
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.scenarios import dns_outage
+from meshproof.scenarios.pod_churn import PodChurn
+from meshproof.suites.dns import test_disruption as suite
+from tests.topologies import aws_calico
+from tests.unit.scenarios.test_pod_churn import FakeMesh, pod
+
+pytestmark = pytest.mark.usefixtures("fake_clock")
+
+PLAN = aws_calico("unit").plan
+FIRST = PLAN.regions[0].name
+LAST = PLAN.regions[-1].name
+NEW_ADDRESS = suite.test_recreated_pod_resolves_to_new_ip
+SERVER_LOSS = suite.test_resolution_survives_server_loss
+REMOTE_OUTAGE = suite.test_local_names_survive_remote_dns_outage
+RESTART = suite.test_forwarding_survives_server_restart
+CHECKS = (NEW_ADDRESS, SERVER_LOSS, REMOTE_OUTAGE, RESTART)
+
+
+class FakeCluster:
+    """Two DNS servers and the database pods. A deleted pod is replaced at once, with a new UID and address."""
+
+    def __init__(self, region, changes):
+        self.region = region
+        self.replacement_status = {}
+        self._changes = changes
+        self._numbers = count(1)
+        self.pods = {}
+        for name in ("coredns-a", "coredns-b"):
+            self.add("kube-system", name, {"k8s-app": "kube-dns"})
+        for ordinal in range(PLAN.database.replicas_in(region)):
+            self.add(PLAN.database.namespace(region), f"cockroachdb-{ordinal}", {})
+
+    def add(self, namespace, name, labels):
+        number = next(self._numbers)
+        ready = {"phase": "Running", "podIP": f"192.0.2.{number}", "conditions": [{"type": "Ready", "status": "True"}]}
+        metadata = {"namespace": namespace, "name": name, "uid": str(number), "labels": labels}
+        self.pods[name] = {"metadata": metadata, "spec": {"containers": []}, "status": ready | self.replacement_status}
+
+    def items(self, path, **_selectors):
+        return list(self.pods.values()) if path.endswith("/pods") else []
+
+    def delete(self, path, **_options):
+        old = self.pods[path.rpartition("/")[2]]["metadata"]
+        self._changes.append(f"{self.region}: delete {old['name']}")
+        self.add(old["namespace"], old["name"], old["labels"])
+
+
+class Model(FakeMesh):
+    """The clusters and their DNS. `before` and `after` alter the responses before and after the first change."""
+
+    fleet = SimpleNamespace(plan=PLAN)
+
+    def __init__(self):
+        self.changes = []
+        self.before = self.after = lambda response: response
+        self._clusters = {region.name: FakeCluster(region.name, self.changes) for region in PLAN.regions}
+
+    def cluster(self, region):
+        return self._clusters[region]
+
+    @contextmanager
+    def scaled_to_zero(self, _fleet, region, _namespace, deployment):
+        self.changes.append(f"{region}: stop {deployment}")
+        try:
+            yield
+        finally:
+            self.changes.append(f"{region}: start {deployment}")
+
+    def send_queries(self, _cluster, source, queries, **_options):
+        alter = self.after if self.changes else self.before
+        return [alter(self._respond(source, query)) for query in queries]
+
+    def _respond(self, source, query):
+        addresses = self._lookup(query.name)
+        code = "NOERROR" if addresses else "NXDOMAIN"
+        return DnsResponse(source=source, outcome=ProbeOutcome.OPEN, code=code, addresses=addresses, **vars(query))
+
+    def _lookup(self, name):
+        for region, cluster in self._clusters.items():
+            if name.endswith(shared_zone(PLAN, region)):
+                member = cluster.pods.get(name.partition(".")[0])
+                return (IPv4Address(member["status"]["podIP"]),) if member else ()
+        return (IPv4Address("198.51.100.1"),)
+
+    def run(self, check):
+        pods = tuple(pod(region, f"{region}-1") for region in self._clusters)
+        churn = PodChurn(self, ProbeSet("run-1", "meshproof", "", pods))
+        return check(plan=PLAN, churn=churn, nameservers=dns_outage.DnsOutage(self), evidence=Mock())
+
+
+@pytest.fixture
+def model(monkeypatch):
+    model = Model()
+    monkeypatch.setattr(dns_outage, "send_queries", model.send_queries)
+    monkeypatch.setattr(dns_outage, "deployment_scaled_to_zero", model.scaled_to_zero)
+    monkeypatch.setattr(dns_outage, "require_recreation", Mock())  # the pods of the model have no storage
+    return model
+
+
+def servfail(response):
+    return replace(response, code="SERVFAIL", addresses=())
+
+
+@pytest.mark.parametrize(
+    ("check", "changes"),
+    [
+        (NEW_ADDRESS, [f"{FIRST}: delete cockroachdb-{PLAN.database.replicas_in(FIRST) - 1}"]),
+        (SERVER_LOSS, [f"{LAST}: delete coredns-a"]),
+        (REMOTE_OUTAGE, [f"{LAST}: stop coredns", f"{LAST}: start coredns"]),
+        (RESTART, [f"{FIRST}: delete coredns-a", f"{FIRST}: delete coredns-b"]),
+    ],
+)
+def test_healthy_dns_is_met(model, check, changes):
+    assert model.run(check).outcome is Outcome.MET
+    assert model.changes == changes
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_failure_after_the_disruption_is_violated(model, check):
+    model.after = servfail
+    verdict = model.run(check)
+    assert verdict.outcome is Outcome.VIOLATED
+    assert "SERVFAIL" in verdict.observed
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_failed_control_prevents_the_disruption(model, check):
+    model.before = servfail
+    assert model.run(check).outcome is Outcome.INCONCLUSIVE
+    assert model.changes == []
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_lost_probe_pod_is_inconclusive(model, check):
+    model.after = Mock(side_effect=ProbeError("the pod is gone"))
+    assert model.run(check).outcome is Outcome.INCONCLUSIVE
+
+
+def test_stale_record_is_violated(model):
+    _, old = dns_outage.DnsOutage(model).member(FIRST)
+    model.after = lambda response: replace(response, addresses=(*response.addresses, old))
+    assert model.run(NEW_ADDRESS).outcome is Outcome.VIOLATED
+
+
+def test_no_database_pod_is_deleted_while_one_is_missing(model):
+    del model.cluster(FIRST).pods["cockroachdb-0"]
+    assert model.run(NEW_ADDRESS).outcome is Outcome.INCONCLUSIVE
+    assert model.changes == []
+
+
+def test_database_pod_that_gets_no_address_is_a_timeout(model):
+    model.cluster(FIRST).replacement_status = {"podIP": None}
+    with pytest.raises(DeadlineExceeded, match="no new database pod"):
+        model.run(NEW_ADDRESS)
+
+
+def test_slow_answer_during_a_remote_outage_is_violated(model):
+    late = PLAN.budgets.dns_answer + timedelta(seconds=0.1)
+    model.after = lambda response: replace(response, seconds=late.total_seconds())
+    assert model.run(REMOTE_OUTAGE).outcome is Outcome.VIOLATED
+    assert model.changes[-1] == f"{LAST}: start coredns"
+
+
+def test_server_of_another_deployment_prevents_the_outage(model):
+    model.cluster(LAST).add("kube-system", "other-dns-a", {"k8s-app": "kube-dns"})
+    verdict = model.run(REMOTE_OUTAGE)
+    assert verdict.outcome is Outcome.INCONCLUSIVE
+    assert "kube-system/other-dns-a" in verdict.observed
+    assert model.changes == []
+
+
+def test_servers_that_do_not_become_ready_are_violated(model):
+    model.cluster(FIRST).replacement_status = {"conditions": []}
+    verdict = model.run(RESTART)
+    assert verdict.outcome is Outcome.VIOLATED
+    assert "0 of 2 DNS servers are ready" in verdict.observed
