@@ -15,6 +15,8 @@ from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.observers.observer import families
+from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_group, calico_namespace, cilium_namespace, served_groups
 from meshproof.probes.runtime.namespace import is_owned, read_namespace
@@ -68,7 +70,8 @@ def check(clusters: Clusters) -> None:
 
     Raises:
         MissingPermissions: lists the missing permissions and the remedy for each cluster.
-        ProbeError: a cluster is unreachable, its kubeconfig is unusable, or see `check_namespaces`.
+        ProbeError: a cluster is unreachable, its kubeconfig is unusable, or see `check_namespaces` and
+            `require_probe_traffic`.
     """
     errors = [
         error for _, error in clusters.each_region(lambda cluster: require_permissions(clusters, cluster)) if error
@@ -81,6 +84,20 @@ def check(clusters: Clusters) -> None:
     results = clusters.each_region(lambda cluster: check_namespaces(clusters, cluster))
     if conflicts := [str(error) for _, error in results if error]:
         raise ProbeError("\n".join(conflicts))
+    require_probe_traffic(clusters)
+
+
+def require_probe_traffic(clusters: Clusters) -> None:
+    """Raise ProbeError, with each policy and its remedy, if denied probes would make a healthy mesh appear broken."""
+    if Capability.PROBE_PODS not in clusters.fleet.effective_capabilities:
+        return
+    traffic = ProbeTraffic(clusters.fleet, read_policies(clusters))
+    problems = []
+    for region in clusters.regions:
+        command = grant_command(clusters, region, "FILE")
+        problems += (f"{region}: {each.describe(command)}" for each in traffic.obstacles(region) if each.fatal)
+    if problems:
+        raise ProbeError("\n".join(problems))
 
 
 def require_permissions(clusters: Clusters, cluster: Cluster, file: str = "FILE") -> None:

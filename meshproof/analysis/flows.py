@@ -6,6 +6,7 @@ from enum import Enum
 
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
+from meshproof.analysis.policy.probe_policies import is_probe_policy
 from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome, forwards
 from meshproof.model.facts.flows import FlowAttempt, Flows
 from meshproof.model.flows import DeclaredFlow
@@ -111,6 +112,10 @@ class FlowEvaluator:
         probe = self._trials[attempt.trial]
         if probe.result is FlowResult.UNDECIDED or not probe.source.healthy:
             return Outcome.INCONCLUSIVE, probe.trial.detail or "the source failed its loopback self-check", None
+        denial = self._policy.denial_at_probe(probe) if self._is_predictable(probe) else None
+        if denial and any(map(is_probe_policy, denial.isolated_by)):
+            remedy = "declare the flow, and run `meshproof rbac FILE --apply`"
+            return Outcome.INCONCLUSIVE, f"the network policy for probe pods does not allow it; {remedy}", None
         return self._closed(attempt, probe) if flow.closed else self._open(flow, attempt, probe)
 
     def _open(self, flow: DeclaredFlow, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:

@@ -9,6 +9,12 @@ RUN = "meshproof/run"
 ROLE = "meshproof/probe"
 """The kind of probe pod."""
 
+OUTAGE = "meshproof/outage"
+"""The name of the outage that a pod injects or ends."""
+
+NOT_ADMITTED = "meshproof/not-admitted"
+"""Marks a test pod that the network policies of `meshproof rbac` must not select."""
+
 
 def churn_prefix(run: str) -> str:
     """Return the prefix of the `RUN` label of the pods that a run creates to cause route churn."""

@@ -13,6 +13,7 @@ from itertools import permutations
 from meshproof.analysis.policy.conformance.observed import intent_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.labels import OWNED
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeOutcome
 from meshproof.model.facts.flows import FlowAttempt, Flows, NodeRoute
@@ -345,7 +346,8 @@ class FlowProber:
         assert pod.address is not None
         role = CLIENT if client_role(self._clusters.fleet) and pod in probes.clients() else ""
         kind = PeerKind.NODE if pod.on_host else PeerKind.ROLE if role else PeerKind.NO_ROLE
-        return Participant(pod.region, kind, pod.name, pod.address, role, pod.node, pod.namespace)
+        labels = ((OWNED, "true"),)
+        return Participant(pod.region, kind, pod.name, pod.address, role, pod.node, pod.namespace, labels=labels)
 
     def _probes_at(self, node: NodeKey, probes: ProbeSet) -> dict[int, ProbePod]:
         pods = (pod for pod in probes.pods if (pod.region, pod.node) == node)

@@ -12,6 +12,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.runtime.cni_api import VERSIONS, calico_group
 from meshproof.probes.runtime.permissions import RBAC_GROUP, TIMER_ACCOUNT, VERIFIER_ACCOUNT, FeatureRole, RbacRule
 from meshproof.probes.runtime.workloads import client_role
 
@@ -30,6 +31,8 @@ _COLLECTIONS = {
     POLICY: ("admissionregistration.k8s.io/v1", "validatingadmissionpolicies"),
 }
 """API version and resource by kind, in the order of deletion: the policy outlasts the roles that it restricts."""
+
+_NETWORK_POLICIES = {"NetworkPolicy": "networkpolicies", "CiliumNetworkPolicy": "ciliumnetworkpolicies"}
 
 
 def probe_namespace(fleet: Fleet) -> KubeObject:
@@ -51,7 +54,7 @@ def rbac_objects(
     for account in dict.fromkeys(role.account for role in roles):
         yield _object(fleet, "ServiceAccount", account, fleet.probe_namespace)
     for role in roles:
-        name, accounts = _name(fleet, role.name), _accounts(fleet, role.account, runner)
+        name, accounts = installed_name(fleet, f"meshproof-{role.name}"), _accounts(fleet, role.account, runner)
         for namespace in dict.fromkeys(rule.namespace for rule in role.rules):
             kind = "Role" if namespace else "ClusterRole"
             rules = [rule for rule in role.rules if rule.namespace == namespace]
@@ -95,7 +98,7 @@ def admission_objects(
     spec = yaml.safe_load(Path(__file__).with_name("admission.yaml").read_bytes())
     spec["matchConditions"] = [{"name": "verifier", "expression": f"request.userInfo.username in {json.dumps(users)}"}]
     spec["variables"][:0] = [{"name": key, "expression": json.dumps(value)} for key, value in values.items()]
-    name = _name(fleet, "probe-pods")
+    name = installed_name(fleet, "meshproof-probe-pods")
     yield _object(fleet, POLICY, name) | {"spec": spec}
     yield _object(fleet, f"{POLICY}Binding", name) | {"spec": {"policyName": name, "validationActions": ["Deny"]}}
 
@@ -127,6 +130,38 @@ def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) ->
     return deleted
 
 
+def apply_network_policies(cluster: Cluster, installation: str, policies: Sequence[KubeObject]) -> list[str]:
+    """Create or replace network policies, then delete the installation's others. Returns and raises as `apply`."""
+    group = calico_group(cluster)
+    kinds = (
+        ("networking.k8s.io/v1", "NetworkPolicy"),
+        (f"{group}/{VERSIONS[group]}", "NetworkPolicy"),
+        ("cilium.io/v2", "CiliumNetworkPolicy"),
+    )
+    # By UID, because some releases of Calico list a policy under another name than it was created with.
+    applied = {_replace_policy(cluster, each)["metadata"]["uid"] for each in policies}
+    deleted = []
+    for version, kind in kinds:
+        resource = _NETWORK_POLICIES[kind]
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            for each in cluster.items(f"/apis/{version}/{resource}", labelSelector=f"{INSTALLATION}={installation}"):
+                metadata = each["metadata"]
+                if metadata["uid"] not in applied:
+                    cluster.delete(f"/apis/{version}/namespaces/{metadata['namespace']}/{resource}/{metadata['name']}")
+                    deleted.append(f"{kind} {metadata['name']}")
+    return deleted
+
+
+def _replace_policy(cluster: Cluster, policy: KubeObject) -> KubeObject:
+    """A merge patch would keep the rules of a direction that the policy no longer has."""
+    metadata = policy["metadata"]
+    collection = f"/apis/{policy['apiVersion']}/namespaces/{metadata['namespace']}/{_NETWORK_POLICIES[policy['kind']]}"
+    path = f"{collection}/{metadata['name']}"
+    with suppress_status(HTTPStatus.NOT_FOUND):
+        return cluster.update(path, cluster.get(path) | {"spec": policy["spec"]})
+    return cluster.create(collection, policy)
+
+
 def serves_admission_policies(cluster: Cluster) -> bool:
     """Return whether the API server has ValidatingAdmissionPolicy v1, as it does from 1.30. Raises ApiError."""
     with suppress_status(HTTPStatus.NOT_FOUND):
@@ -141,19 +176,23 @@ def _collection(kind: str, namespace: str | None = None) -> str:
     return f"/{'apis' if '/' in version else 'api'}/{version}{scope}/{resource}"
 
 
-def _name(fleet: Fleet, name: str) -> str:
-    """Installations with different probe namespaces must not replace each other's objects."""
-    return f"meshproof-{name}" + ("" if fleet.probe_namespace == "meshproof" else f"-{fleet.probe_namespace}")
+def installed_name(fleet: Fleet, name: str) -> str:
+    """Return an object's name, such that installations with different probe namespaces do not replace each other's."""
+    return name + ("" if fleet.probe_namespace == "meshproof" else f"-{fleet.probe_namespace}")
 
 
 def _accounts(fleet: Fleet, account: str, runner: tuple[str, str] | None) -> list[tuple[str, str]]:
     return [(fleet.probe_namespace, account), *([runner] if runner and account == VERIFIER_ACCOUNT else [])]
 
 
-def _object(fleet: Fleet, kind: str, name: str, namespace: str | None = None) -> KubeObject:
+def installed_metadata(fleet: Fleet, name: str, namespace: str | None) -> KubeObject:
+    """Build the metadata of an object of the manifest."""
     scope = {"namespace": namespace} if namespace else {}
-    metadata = {"name": name, **scope, "labels": {INSTALLATION: fleet.probe_namespace}}
-    return {"apiVersion": _COLLECTIONS[kind][0], "kind": kind, "metadata": metadata}
+    return {"name": name, **scope, "labels": {INSTALLATION: fleet.probe_namespace}}
+
+
+def _object(fleet: Fleet, kind: str, name: str, namespace: str | None = None) -> KubeObject:
+    return {"apiVersion": _COLLECTIONS[kind][0], "kind": kind, "metadata": installed_metadata(fleet, name, namespace)}
 
 
 def _policy_rules(rules: Iterable[RbacRule]) -> list[dict[str, list[str]]]:

@@ -5,12 +5,13 @@ from datetime import timedelta
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import AdmissionError, ApiError
+from meshproof.kube.labels import OUTAGE
 from meshproof.kube.pods import dry_run_pod, pull_failure, with_settings
 from meshproof.model.fleet import Fleet
 from meshproof.polling import poll
 from meshproof.provision.outages import OutageError
 
-LABEL = "meshproof/outage"
+LABEL = OUTAGE
 START_TIMEOUT = timedelta(minutes=2)
 """Includes the image pull."""
 

@@ -14,8 +14,9 @@ requirements:
         declared database ports and port 5432.
       met: Every region pair has a successful probe, and no probe is blocked.
       violated: >-
-        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
-      inconclusive: A region pair has no result, or no traffic at all passes between two nodes.
+        A probe is blocked, and either a policy rule denies it or other traffic passes between the same nodes.
+      inconclusive: >-
+        A region pair has no result, no traffic at all passes between two nodes, or a default deny isolates a test pod.
     remedy: Find the network policy or host firewall rule that applies to pods without a role, and narrow it.
     layer: policy
     symptom_of: [pod-traffic-loss]
@@ -300,7 +301,7 @@ requirements:
       observation: >-
         Isolates one test pod per cluster with a temporary NetworkPolicy, then deletes the policy. Probes TCP and UDP to
         and from every region at each stage, waiting up to `budgets.convergence` for each change. Existing policies are
-        not modified.
+        not modified, and connections that they deny at a test pod are left out.
       met: Every connection is denied under the policy and succeeds after its deletion.
       violated: A connection stays blocked while its positive control passes, and no other policy explains that.
       inconclusive: >-

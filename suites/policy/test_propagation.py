@@ -4,7 +4,18 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator
 from itertools import product
 
-from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
+from meshproof import (
+    Finding,
+    PathRef,
+    Plan,
+    RegionRef,
+    Verdict,
+    conclude,
+    gap_findings,
+    not_applicable,
+    not_tested,
+    requirement,
+)
 from meshproof.analysis.policy.conformance.flows import (
     check_allowed,
     flow_subject,
@@ -163,15 +174,20 @@ def check_removal(plan: Plan, policies: Policies, removal: PolicyRemoval) -> Ver
     stages = [
         resolve_trials(removal.participants, trials) for trials in (removal.before, removal.during, removal.after)
     ]
+    expected = "connections that a temporary NetworkPolicy denies succeed once it is deleted"
+    # Under a default deny, deleting a NetworkPolicy opens nothing.
+    triples = [triple for triple in zip(*stages, strict=True) if not all(map(predictor.denial_at_probe, triple))]
+    if stages[0] and not triples and not removal.gaps:
+        return not_applicable(expected, f"test pods are isolated without it: {predictor.describe(stages[0][0])}")
     by_problem: defaultdict[str, list[ObservedFlow]] = defaultdict(list)
-    for before, during, after in zip(*stages, strict=True):
+    for before, during, after in triples:
         by_problem[_problem(predictor, before, during, after)].append(after)
     reopened = by_problem.pop("", [])
     blocked = {cause: by_problem.pop(cause, []) for cause in (_STALE, _FILTERED)}
     probed = {(flow.source.region, flow.target.region) for flow in stages[0]}
     pairs = product([region.name for region in plan.regions], repeat=2)
     return conclude(
-        expected="connections that a temporary NetworkPolicy denies succeed once it is deleted",
+        expected=expected,
         examined=len(reopened) + sum(map(len, blocked.values())),
         what="connections between test pods",
         violations=[

@@ -24,6 +24,7 @@ from meshproof.analysis.policy.model import (
     PolicySnapshot,
     UnmodelledPolicy,
 )
+from meshproof.analysis.policy.probe_policies import is_probe_policy
 from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, POLICY_KINDS
 from meshproof.analysis.policy.schema import KINDS, validate_fields
 from meshproof.analysis.policy.selectors.label_selector import matches
@@ -52,9 +53,9 @@ class Evaluator:
 
 
 def dead_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
-    """Return the rules that never match, each with the reason."""
+    """Return the rules that never match, each with the reason. Those for probe pods match only during a run."""
     find = find_dead_calico_rules if snapshot.engine is Engine.CALICO else find_dead_additive_rules
-    return (*find(snapshot), *snapshot.ignored)
+    return tuple(each for each in (*find(snapshot), *snapshot.ignored) if not is_probe_policy(each.rule))
 
 
 def _create_engine(snapshot: PolicySnapshot) -> CalicoEngine | CiliumEngine | KubernetesEngine:

@@ -77,7 +77,7 @@ ENFORCED: Mapping[Engine, frozenset[PolicyKind]] = {
 }
 """The kinds that are read for each engine. `why_ignored` has the exceptions among the `TIERED_KINDS`."""
 
-_ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM}
+ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM}
 AGENTS = {"calico-node": Engine.CALICO, "canal": Engine.CALICO, "cilium": Engine.CILIUM}
 """The engine of a hostNetwork pod, by its label `k8s-app`."""
 
@@ -137,7 +137,7 @@ def _as_mapping(value: Any) -> Mapping[str, Any]:
 
 def snapshot_of(policies: Policies, plan: Plan) -> PolicySnapshot:
     """Build a `PolicySnapshot` from observed facts. Clusters are named after regions."""
-    engine = _ENGINES.get(plan.cni) or _running_engine(policies, plan)
+    engine = ENGINES.get(plan.cni) or _running_engine(policies, plan)
     objects = [ApiObject(each.region, json.loads(each.document), rejection=each.rejection) for each in policies.objects]
     options = _options(policies, plan)
     snapshot = snapshot_from(

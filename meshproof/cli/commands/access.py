@@ -6,9 +6,11 @@ These commands set up the verifier, and so need more permissions than it has.
 import re
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from dataclasses import replace
 from datetime import timedelta
 from http import HTTPStatus
+from itertools import product
 from pathlib import Path
 
 import click
@@ -18,12 +20,17 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.labels import OWNED
-from meshproof.model.fleet import ClusterHandle
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.section import adapter
 from meshproof.model.tier import Tier
 from meshproof.model.values import Duration
+from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.preflight import agents_namespace, roles
+from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime import rbac as manifest
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.cni_api import calico_group
+from meshproof.probes.runtime.network_policy import Destination, network_policies
 from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT
 from meshproof.provision.connection import connected
 from meshproof.provision.environment.file import load_environment
@@ -78,6 +85,7 @@ def _account(_context: click.Context, _parameter: click.Parameter, value: str | 
 @click.option("--disruption", is_flag=True, help="Use the tier disruption, which `run --allow-disruption` needs.")
 @click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
 @click.option("--no-admission-policy", is_flag=True, help="Omit the policy that admits only the probe pods.")
+@click.option("--no-network-policy", is_flag=True, help="Omit the network policies that allow the probes' traffic.")
 @click.option(
     "--serviceaccount",
     metavar="NAMESPACE:NAME",
@@ -92,12 +100,14 @@ def rbac(
     disruption: bool,
     no_namespace: bool,
     no_admission_policy: bool,
+    no_network_policy: bool,
     serviceaccount: tuple[str, str] | None,
     kubeconfig_path: Path | None,
 ) -> None:
-    """Print the ServiceAccount, roles and admission policy for the tier and the features of FILE.
+    """Print the ServiceAccount, roles, admission policy and network policies for the tier and features of FILE.
 
-    Its header says what the ServiceAccount can do. No cluster is contacted without --apply.
+    Its header says what the ServiceAccount can do. No cluster is contacted without --apply, which creates network
+    policies only where another policy restricts the probes.
     """
     environment = load_environment(file, kubeconfigs=False)
     fleet = planned_fleet(environment)
@@ -118,9 +128,12 @@ def rbac(
             *manifest.rbac_objects(fleet, granted, serviceaccount),
         ]
 
+    def printed(region: str) -> list[KubeObject]:
+        return objects(region) + ([] if no_network_policy else network_policies(fleet, region))
+
     warning = list(_warning(fleet.tier, restricted=not no_admission_policy))
     if not apply:
-        first, *others = (objects(each.region) for each in handles)
+        first, *others = (printed(each.region) for each in handles)
         if any(each != first for each in others):
             raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
         click.echo("\n".join(f"# {line}" for line in warning))
@@ -141,6 +154,53 @@ def rbac(
             agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
             deleted = manifest.apply(cluster, fleet.probe_namespace, applied := objects(handle.region, agents))
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
+    _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy)
+
+
+def _admit_probes(fleet: Fleet, *, revoke: bool) -> None:
+    """Apply the network policies that each cluster needs. Elsewhere they would only isolate the probe pods."""
+    traffic = None
+    if Capability.PROBE_PODS in fleet.effective_capabilities and not revoke:
+        with closing(Clusters(fleet, "rbac")) as clusters:
+            traffic = ProbeTraffic(fleet, read_policies(clusters))
+    for handle in fleet.clusters:
+        region = handle.region
+        with administrator(handle) as cluster:
+            policies = _needed_policies(fleet, cluster, traffic) if traffic else []
+            deleted = manifest.apply_network_policies(cluster, fleet.probe_namespace, policies)
+        for each in policies:
+            click.echo(f"{region}: applied {each['kind']} {each['metadata']['namespace']}/{each['metadata']['name']}")
+        for name in deleted:
+            click.echo(f"{region}: deleted {name}")
+        for obstacle in traffic.obstacles(region) if traffic else ():
+            if obstacle.owner_action:
+                click.echo(f"{region}: warning: {obstacle.describe('')}")
+
+
+def _needed_policies(fleet: Fleet, cluster: Cluster, traffic: ProbeTraffic) -> list[KubeObject]:
+    region = cluster.region
+    if gap := traffic.unread(region):
+        raise ProvisionError(
+            "the network policies could not be read, so those for the probes were not updated",
+            where=region,
+            observed=gap.error,
+            remedy="run the command again, or pass --no-network-policy",
+        )
+    return network_policies(
+        fleet,
+        region,
+        only=traffic.restricted(region),
+        engine=traffic.engine(region),
+        calico_group=calico_group(cluster),
+        api_servers=list(_api_servers(cluster)),
+    )
+
+
+def _api_servers(cluster: Cluster) -> Iterator[Destination]:
+    path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+    for each in cluster.items(path, labelSelector="kubernetes.io/service-name=kubernetes"):
+        for endpoint, port in product(each.get("endpoints") or (), each.get("ports") or ()):
+            yield Destination("TCP", port["port"], endpoint["addresses"][0])
 
 
 def _require_distinct_contexts(handles: Sequence[ClusterHandle]) -> None:

@@ -17,11 +17,13 @@ from meshproof.gathering.dry_run import Diagnostic, check_admission
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
-from meshproof.model.fleet import Fleet
+from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
+from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision import provider
 from meshproof.provision.environment.file import load_environment
@@ -50,9 +52,10 @@ _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 @click.option("-v", "--verbose", is_flag=True, help="Also list the requirements that are tested or not applicable.")
 @json_option
 def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool, as_json: bool) -> int:
-    """Check API access, RBAC and pod admission, and show what a run of FILE would test. Nothing is changed.
+    """Check API access, RBAC, pod admission and network policy, and show what a run of FILE would test.
 
-    Exits with 4 if a prerequisite is missing, otherwise with the gate's code for a run that finds no violation.
+    Nothing is changed. Exits with 4 if a prerequisite is missing, otherwise with the gate's code for a run that
+    finds no violation.
     """
     with StatusLine(str(file)) as status:
         status.stage("checking the clusters")
@@ -113,10 +116,25 @@ def _examine(clusters: Clusters, file: str) -> dict[str, list[Diagnostic]]:
         preflight.check_namespaces(clusters, cluster)
         found += dict.fromkeys(check_admission(clusters.fleet, cluster))
 
+    accessible = []
     for region, error in clusters.each_region(examine):
         if isinstance(error, ProbeError):
             diagnostics[region].append(Diagnostic("error", redact(str(error)).removeprefix(f"{region}: ")))
+        else:
+            accessible.append(region)
+    if accessible and Capability.PROBE_PODS in clusters.fleet.effective_capabilities:
+        traffic = ProbeTraffic(clusters.fleet, read_policies(clusters))
+        for region in accessible:
+            diagnostics[region] += _check_traffic(traffic, region, preflight.grant_command(clusters, region, file))
     return diagnostics
+
+
+def _check_traffic(traffic: ProbeTraffic, region: str, command: str) -> list[Diagnostic]:
+    if gap := traffic.unread(region):
+        return [Diagnostic("warning", redact(f"network policy was not read, and may deny the probes: {gap.error}"))]
+    obstacles = traffic.obstacles(region)
+    found = [Diagnostic("error" if each.fatal else "warning", each.describe(command)) for each in obstacles]
+    return found or [Diagnostic("ok", "network policy allows the probes")]
 
 
 def _check_file(environment: Environment, gate: Gate) -> Iterator[Diagnostic]:

@@ -228,6 +228,7 @@ class Participant:
         listening: (protocol, port) of each test listener.
         healthy: its loopback self-check passed before and after probing. If False, a timeout proves nothing.
         family: the IP version of its probes. With dual stack, a pod is a participant once per family.
+        labels: those of one of the run's own pods, besides the labels of its role.
     """
 
     region: str
@@ -241,6 +242,7 @@ class Participant:
     healthy: bool = True
     ipv6_address: IPv6Address | None = None
     family: int = 4
+    labels: LabelPairs = ()
 
     @property
     def ip(self) -> IpAddress:

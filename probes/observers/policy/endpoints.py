@@ -7,6 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.kube.cluster import Cluster
+from meshproof.kube.labels import OWNED
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import Gap, Participant, PeerKind
 from meshproof.model.fleet import Capability
@@ -175,6 +176,7 @@ def to_flow_endpoint(test_pod: PolicyPod) -> FlowEndpoint:
             listening=test_pod.listeners,
             ipv6_address=pod.ipv6_address,
             family=pod.family,
+            labels=((OWNED, "true"), *test_pod.labels),
         ),
         pod,
         test_pod.listener_name,

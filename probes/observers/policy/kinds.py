@@ -6,6 +6,7 @@ since the stored object no longer has the pruned fields.
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from http import HTTPStatus
 from itertools import product
 from typing import Any
@@ -65,9 +66,15 @@ _VALIDATION_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE
 
 
 def policy_rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Yield the rules of the family "policies". The engine need not be the CNI."""
-    if scope.policy_namespace is None and not scope.has(Capability.FLOWS):
-        return
+    """Yield the rules of the family "policies", which the preflight check reads too. The engine need not be the CNI."""
+    if scope.policy_namespace is not None or scope.has(Capability.FLOWS):
+        yield from _all_rules(scope)
+    elif scope.has(Capability.PROBE_PODS):
+        purpose = "to check that network policy allows the probes"
+        yield from (replace(rule, purpose=purpose) for rule in _all_rules(scope) if rule.verb != "update")
+
+
+def _all_rules(scope: RbacScope) -> Iterator[RbacRule]:
     purpose = "to read network policy, and the objects that it selects"
     built_in, others = (
         [(each[0].partition("/")[0], each[1]) for each in kinds] for kinds in (BUILT_IN_KINDS, OTHER_POLICIES)

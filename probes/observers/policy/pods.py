@@ -70,7 +70,7 @@ class PolicyPod:
         exposed_ports: TCP ports to expose through a NodePort Service.
         node_ports: the NodePorts allocated for them.
         net_raw: grant CAP_NET_RAW, to spoof source addresses.
-        labels: custom labels for probing a witness flow; only used without a role.
+        labels: custom labels, such as for probing a witness flow; only used without a role.
         unrestricted: it is one of the run's regular probe pods.
     """
 

@@ -11,7 +11,7 @@ from itertools import product
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import KubeObject
-from meshproof.kube.labels import OWNED
+from meshproof.kube.labels import NOT_ADMITTED, OWNED
 from meshproof.model.facts import PeerKind, PolicyRemoval, ProbeOutcome
 from meshproof.polling import poll
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
@@ -49,6 +49,9 @@ def observe_removal(clusters: Clusters, probe_set: ProbeSet, partitions: Partiti
         for node in pick_nodes(probe_set, region)
     ]
     to_select = {test_pod.pod.region: test_pod.pod.name for test_pod in planned}.values()
+    # A NetworkPolicy cannot deny what another policy allows.
+    labels = ((NOT_ADMITTED, "true"),)
+    planned = [replace(each, labels=labels) if each.pod.name in to_select else each for each in planned]
     ports = sorted({UNDECLARED_PORT, *database_of(clusters.fleet.plan).ports})
     try:
         test_pods, gaps = start_test_pods(clusters, probe_set, planned, [CONTROL_PORT, *ports])

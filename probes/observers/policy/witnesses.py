@@ -3,7 +3,7 @@
 Pods are created only in the test namespace, and `egress` is the only external address contacted.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from meshproof.analysis.policy.conformance.closed_world import evaluate_remainder, probe_addresses
@@ -54,7 +54,7 @@ def probe_witnesses(
     try:
         running, gaps = start_test_pods(clusters, probe_set, planned, [UNDECLARED_PORT]) if planned else ((), ())
         for test_pod in running:
-            points.add(to_flow_endpoint(test_pod), dict(test_pod.labels))
+            points.add(to_flow_endpoint(test_pod))
         flows = [flow or points.flow(each) for each, flow in zip(excesses, flows, strict=True)]
         results = _send(clusters, points.endpoints, list(dict.fromkeys(filter(None, flows))))
     finally:
@@ -76,14 +76,14 @@ class _VantagePoints:
         self.endpoints: list[FlowEndpoint] = []
         self._models: list[Endpoint] = []
 
-    def add(self, endpoint: FlowEndpoint, labels: Mapping[str, str] | None = None) -> None:
+    def add(self, endpoint: FlowEndpoint) -> None:
         participant = endpoint.participant
         real = (each for each in self._snapshot.endpoints if each.address == participant.address)
         model = (next(real, None) if participant.kind is PeerKind.MEMBER else None) or endpoint_of(
             self._plan, participant
         )
         self.endpoints.append(endpoint)
-        self._models.append(replace(model, labels=labels or model.labels))
+        self._models.append(model)
 
     def flow(self, excess: ExcessFlows) -> FlowSpec | None:
         database = [

@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from meshproof.cli.main import main
+from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import Cni
 from meshproof.model.tier import Tier
@@ -70,9 +71,10 @@ def test_the_manifest_grants_exactly_the_rules(cni):
     assert grants(list(rbac_objects(fleet, needed))) == rules
 
 
-def test_a_minimal_file_gets_no_access_to_secrets_policies_or_another_cni(manifest):
+def test_a_minimal_file_gets_no_access_to_secrets_or_another_cni(manifest):
     objects = manifest("minimal")
-    assert not [each for each in grants(objects) if each.resource.endswith(("secrets", "policies", "ciliumnodes"))]
+    assert not [each for each in grants(objects) if each.resource.endswith(("secrets", "ciliumnodes"))]
+    assert {each.verb for each in grants(objects) if each.resource.endswith("policies")} == {"list"}
     assert {each.resource for each in writes(objects)} == {"pods"}
     assert objects[0]["metadata"]["labels"] == {
         "pod-security.kubernetes.io/enforce": "restricted",
@@ -204,5 +206,6 @@ def test_apply_keeps_the_pod_security_level_of_other_workloads(monkeypatch, pods
     cluster = Mock(region="east", items=lambda path, **_: pods if path.endswith("/meshproof/pods") else [])
     cluster.get.return_value = {"metadata": {"labels": labels}}
     monkeypatch.setattr("meshproof.cli.commands.access.connected", lambda _: nullcontext(cluster))
+    monkeypatch.setattr("meshproof.cli.commands.access.read_policies", lambda _: Policies((), ()))
     assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), "--apply", *options]) == code
     assert cluster.patch.called is (code == 0)

@@ -1,6 +1,6 @@
 """Turn probe results into verdicts on flows that policy must allow or deny."""
 
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from meshproof.analysis.policy.conformance.observed import (
@@ -65,7 +65,8 @@ def check_allowed(
 ) -> Verdict:
     """Verify that all `flows` passed.
 
-    A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes.
+    A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes, or if
+    a default deny stops it at one of the run's own pods.
 
     `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
     `expected` and `what` are passed to `conclude`.
@@ -76,11 +77,14 @@ def check_allowed(
     blocked: list[ObservedFlow] = []
     unreachable: list[ObservedFlow] = []
     inconclusive: list[ObservedFlow] = []
+    not_admitted: list[ObservedFlow] = []
     for flow in representative:
         if flow.result is FlowResult.PASSED:
             passed.append(flow)
         elif flow.result is FlowResult.UNDECIDED or not (flow.source.healthy and flow.target.healthy):
             inconclusive.append(flow)
+        elif (denial := predictor.denial_at_probe(flow)) and denial.isolated_by:
+            not_admitted.append(flow)
         else:
             (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)
     covered = {(key(flow), flow.target.family) for flow in (*blocked, *passed)}
@@ -99,6 +103,7 @@ def check_allowed(
         gaps=[
             *probe_gaps(enforcement),
             *unrepresentative,
+            *_not_admitted_findings(not_admitted, predictor),
             *(_unreachable_finding(group) for group in group_by_peers(unreachable).values()),
             *(inconclusive_finding(group) for group in group_by_peers(undecided).values()),
             *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
@@ -121,10 +126,18 @@ def check_denied(
 ) -> Verdict:
     """Verify that all `flows` were denied while their positive controls passed.
 
+    A flow that policy denies at one of the run's own pods is no evidence about the database's end.
+
     `key` and `required` are as in `check_allowed`. The other keyword arguments are passed to `conclude`.
     """
     flows = list(flows)
-    representative, unrepresentative = split_representative(flows, predictor)
+    admitted: list[ObservedFlow] = []
+    not_admitted: list[ObservedFlow] = []
+    for flow in flows:
+        (not_admitted if predictor.denial_at_probe(flow) else admitted).append(flow)
+    # The pods of a role may be limited to its declared flows. Those without one are needed to find holes.
+    missed = [flow for flow in not_admitted if PeerKind.NO_ROLE in (flow.source.kind, flow.target.kind)]
+    representative, unrepresentative = split_representative(admitted, predictor)
     passed = [flow for flow in representative if flow.result is FlowResult.PASSED]
     denied = [flow for flow in representative if flow.result is FlowResult.BLOCKED and not flow.uncertainty]
     inconclusive = [flow for flow in representative if flow.result is not FlowResult.PASSED and flow.uncertainty]
@@ -138,6 +151,7 @@ def check_denied(
         violations=[*(not_denied_finding(group, predictor) for group in group_by_peers(passed).values()), *violations],
         gaps=[
             *gaps,
+            *_not_admitted_findings(missed, predictor),
             *unrepresentative,
             *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
             *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
@@ -247,6 +261,15 @@ def _with_pods_used(measured: str, flows: Sequence[ObservedFlow]) -> str:
 def probe_gaps(enforcement: Enforcement, *parts: str) -> list[Finding]:
     """Return the observer's gaps in `parts`, by default those in test pods and probes."""
     return gap_findings(enforcement.gaps, *(parts or ("participants", "trials")))
+
+
+def _not_admitted_findings(flows: list[ObservedFlow], predictor: PolicyPredictor) -> Iterator[Finding]:
+    for group in group_by_peers(flows).values():
+        denial = predictor.denial_at_probe(group[0])
+        assert denial is not None
+        policies = format_list(denial.isolated_by) or denial.decider
+        observed = f"denied at the test pod itself by {policies}; `meshproof doctor` gives the remedy"
+        yield Finding(flow_subject(group[0]), f"a conclusive probe of {format_flows(group)}", observed)
 
 
 def _unreachable_finding(group: list[ObservedFlow]) -> Finding:

@@ -228,6 +228,16 @@ class PolicyPredictor:
         decision = self.decide(flow)
         return decision is not None and not decision.allowed
 
+    def denial_at_probe(self, flow: ObservedFlow) -> DirectionDecision | None:
+        """Return the denial of a blocked flow at one of the run's own pods that does not stand for the database."""
+        decision = self.decide(flow) if flow.result is FlowResult.BLOCKED else None
+        if decision is None:
+            return None
+        for pod, end in ((flow.source, decision.egress), (flow.target, decision.ingress)):
+            if not end.allowed and pod.kind in (PeerKind.ROLE, PeerKind.NO_ROLE) and pod.role != DATABASE:
+                return end
+        return None
+
     def disagrees(self, flow: ObservedFlow) -> bool:
         """Return whether the observed result contradicts the prediction."""
         decision = self.decide(flow)
@@ -320,7 +330,7 @@ class PolicyPredictor:
         if real is None or (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
             return endpoint
         # Use the planned role labels; NET-POL-002 verifies that the real pods have them.
-        labels = {**real.labels, **endpoint.labels}
+        labels = {**real.labels, **intent_of(self.plan).labels(DATABASE, participant.region)}
         return replace(real, name=participant.name, node=participant.node, labels=labels)
 
 
@@ -336,7 +346,7 @@ def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:
         participant.namespace,
         participant.node,
         "default" if kind is EndpointKind.POD else "",
-        intent.labels(role, participant.region) if role and intent else {},
+        dict(participant.labels) | (intent.labels(role, participant.region) if role and intent else {}),
         ipv6_address=participant.ipv6_address,
     )
 

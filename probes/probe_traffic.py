@@ -1,0 +1,304 @@
+"""Predict with the policy evaluator whether network policy allows the traffic of a run's own pods.
+
+Only the end at our own pod counts, and cluster DNS. What the database's end allows is the subject of the checks.
+"""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from ipaddress import IPv4Address, IPv4Network
+from itertools import product
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.calico.rules import DEFAULT_TIER
+from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_pods
+from meshproof.analysis.policy.conformance.observed import database_pods, format_protocol_port
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.model import (
+    Direction,
+    DirectionDecision,
+    Endpoint,
+    EndpointKind,
+    Engine,
+    Flow,
+    PolicyKind,
+    PolicySnapshot,
+    Protocol,
+)
+from meshproof.analysis.policy.probe_policies import is_probe_policy
+from meshproof.analysis.policy.read import ApiObject, snapshot_of
+from meshproof.kube.labels import OWNED, ROLE
+from meshproof.model.facts import Gap, Policies, PolicyObject
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.probes.observers.policy.pods import TEST_POD_ROLE, undeclared_port
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.namespace import temporary_namespace
+from meshproof.probes.runtime.network_policy import network_policies
+from meshproof.probes.runtime.permissions import CILIUM_GROUP
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.probes.runtime.rbac import INSTALLATION
+from meshproof.probes.runtime.workloads import client_namespace, client_role, look_alike_namespace
+
+_Port = tuple[Protocol, int]
+_DNS_PORTS = ((Protocol.UDP, DNS_PORT), (Protocol.TCP, DNS_PORT))
+
+
+@dataclass(frozen=True)
+class _Need:
+    """One end of a flow of the probes. Without an `essential` one, a healthy mesh would appear broken."""
+
+    flow: Flow
+    direction: Direction
+    essential: bool = True
+
+    @property
+    def pod(self) -> Endpoint:
+        return self.flow.subject(self.direction)
+
+    @property
+    def peer(self) -> Endpoint:
+        return self.flow.source if self.direction is Direction.INGRESS else self.flow.target
+
+
+@dataclass(frozen=True)
+class Obstacle:
+    """A policy that denies probe traffic in one cluster, or may do so.
+
+    Attributes:
+        problem: names the policy and the traffic.
+        fatal: it certainly denies traffic without which a run must not start.
+        owner_action: what the policy's owner has to add; "" if the policies of `meshproof rbac` suffice.
+    """
+
+    problem: str
+    fatal: bool
+    owner_action: str
+
+    def describe(self, grant_command: str) -> str:
+        """Return the problem and, on a second line, its remedy."""
+        return f"{self.problem}\n  remedy    {self.owner_action or grant_command}"
+
+
+class ProbeTraffic:
+    """Evaluates a sample of the probes' IPv4 flows, between pods that need not exist yet. It contacts no cluster."""
+
+    def __init__(self, fleet: Fleet, policies: Policies) -> None:
+        self._fleet = fleet
+        self._policies = policies
+        self._snapshot = snapshot_of(policies, fleet.plan)
+        self._sample = _Sample(fleet, policies, self._snapshot)
+        self._as_is = self._sample.evaluator(self._snapshot)
+
+    def unread(self, region: str) -> Gap | None:
+        """Return what prevents a prediction for a cluster, if anything does."""
+        gaps = self._policies.gaps_in("objects", "endpoints", "namespaces")
+        return next((gap for gap in gaps if gap.region == region), None)
+
+    def obstacles(self, region: str) -> list[Obstacle]:
+        """Return one obstacle for each deciding rule or policy and each remedy; none if the cluster is `unread`."""
+        if self.unread(region):
+            return []
+        denials = []
+        for need, decision in self._denials(self._as_is, region):
+            remaining = self._with_manifest.decide_direction(need.flow, need.direction)
+            if remaining.allowed and not remaining.unresolved:
+                action = ""
+            else:
+                decision = remaining
+                action = _owner_action(need, remaining)
+            fatal = need.essential and not decision.unresolved
+            denials.append(((_describe_decider(decision), action), replace(need, essential=fatal)))
+        return [
+            Obstacle(f"{decider} {_describe(needs)}", any(need.essential for need in needs), action)
+            for (decider, action), needs in grouped(denials).items()
+        ]
+
+    def restricted(self, region: str) -> set[tuple[str, Direction]]:
+        """Return the (namespace, direction) pairs in which the probes need the policies of `meshproof rbac`."""
+        return {(need.pod.namespace, need.direction) for need, _ in self._denials(self._without_manifest, region)}
+
+    def engine(self, region: str) -> Engine:
+        """Return the engine whose policy kind to create. A managed Cilium may enforce only NetworkPolicy."""
+        versions = (each.api_version for each in self._policies.objects if each.region == region)
+        uses_cilium_kinds = self._snapshot.options.meshed or any(each.startswith(CILIUM_GROUP) for each in versions)
+        if self._snapshot.engine is Engine.CILIUM and not uses_cilium_kinds:
+            return Engine.KUBERNETES
+        return self._snapshot.engine
+
+    def _denials(self, evaluator: Evaluator, region: str) -> Iterator[tuple[_Need, DirectionDecision]]:
+        for need in self._sample.needs(region, self._as_is):
+            decision = evaluator.decide_direction(need.flow, need.direction)
+            if decision.unresolved or not decision.allowed:
+                yield need, decision
+
+    @cached_property
+    def _without_manifest(self) -> Evaluator:
+        return self._evaluator_with(())
+
+    @cached_property
+    def _with_manifest(self) -> Evaluator:
+        added = []
+        for region in (each.name for each in self._fleet.plan.regions):
+            for each in network_policies(self._fleet, region, only=self.restricted(region), engine=self.engine(region)):
+                names = each["metadata"]["namespace"], each["metadata"]["name"]
+                added.append(PolicyObject(region, each["kind"], each["apiVersion"], *names, json.dumps(each)))
+        return self._evaluator_with(added)
+
+    def _evaluator_with(self, own: Iterable[PolicyObject]) -> Evaluator:
+        """Return an evaluator in which `own` replaces the policies of this installation."""
+        objects = list(own)
+        for each in self._policies.objects:
+            labels = ApiObject(each.region, json.loads(each.document)).labels
+            if labels.get(INSTALLATION) != self._fleet.probe_namespace:
+                objects.append(each)
+        return self._sample.evaluator(snapshot_of(replace(self._policies, objects=tuple(objects)), self._fleet.plan))
+
+
+class _Sample:
+    """One endpoint per region for each kind of source and target, named after that kind, and the flows between them."""
+
+    def __init__(self, fleet: Fleet, policies: Policies, snapshot: PolicySnapshot) -> None:
+        plan = fleet.plan
+        self._fleet = fleet
+        self._engine = snapshot.engine
+        self._taken = {each.address for each in snapshot.endpoints}
+        self._endpoints: list[Endpoint] = []
+        regions = [region.name for region in plan.regions]
+
+        self._probes = {name: self._probe_pod("probe pods", name, fleet.probe_namespace) for name in regions}
+        self._peers = [self._probe_pod("probe pods", name, fleet.probe_namespace) for name in regions]
+        self._clients = {name: self._probe_pod("client pods", name, client_namespace(fleet, name)) for name in regions}
+        labels = {**dict(fleet.pod_settings.labels), OWNED: "true", ROLE: TEST_POD_ROLE}
+        namespace = look_alike_namespace(fleet, None)
+        self._test_pods = {name: self._pod("test pods", name, namespace, labels) for name in regions}
+        self._nodes = [
+            Endpoint("nodes", EndpointKind.NODE, self._free_address(each.node_cidr), each.name) for each in plan.regions
+        ]
+
+        members = {pod.address for pod in database_pods(plan, policies)} if plan.database else set()
+        database = {pod.cluster: pod for pod in snapshot.endpoints if pod.address in members}
+        self._database = {name: replace(pod, name="database pods") for name, pod in database.items()}
+        dns = dns_pods(snapshot, plan.dns.namespace)
+        self._dns = {name: replace(pod, name="cluster DNS") for name, pod in dns.items()}
+        self._endpoints += (*self._nodes, *self._database.values(), *self._dns.values())
+
+    def evaluator(self, snapshot: PolicySnapshot) -> Evaluator:
+        """Return an evaluator of the snapshot's policies that knows only these endpoints."""
+        name = self._fleet.probe_namespace
+        labels = temporary_namespace(self._fleet)["metadata"]["labels"] | {"kubernetes.io/metadata.name": name}
+        namespaces = {(region, name): labels for region in self._probes} | dict(snapshot.namespaces)
+        return Evaluator(replace(snapshot, endpoints=tuple(self._endpoints), namespaces=namespaces))
+
+    def needs(self, region: str, current: Evaluator) -> Iterator[_Need]:
+        """Yield what a region's policies must allow. `current` tells whether its DNS serves the database."""
+        plan = self._fleet.plan
+        probe = self._probes[region]
+        ports = [(Protocol.TCP, deploy.TCP_PORT), (Protocol.TCP, deploy.SINK_PORT), (Protocol.UDP, deploy.UDP_PORT)]
+        if self._engine is not Engine.KUBERNETES:  # NetworkPolicy leaves ICMP undefined
+            ports.append((Protocol.ICMP, 0))
+        yield from _both_ways(probe, self._peers, ports)
+        yield from _both_ways(probe, self._nodes, ports[:1], essential=False)
+        yield from self._dns_needs(region, current)
+        if plan.egress:
+            host = Endpoint("the egress host", EndpointKind.EXTERNAL, plan.egress.address)
+            yield from _egress(probe, [host], [(Protocol.TCP, plan.egress.port)])
+        yield from self._client_needs(region)
+        if plan.policy and Capability.POLICY in self._fleet.capabilities:
+            pod = self._test_pods[region]
+            remote = [each for each in self._test_pods.values() if each is not pod]
+            yield from _both_ways(pod, remote, ports[:1])
+            tested = [(Protocol.TCP, port) for port in (*database_of(plan).ports, undeclared_port(plan.policy))]
+            yield from _both_ways(pod, [*remote, *self._database.values()], tested, essential=False)
+
+    def _client_needs(self, region: str) -> Iterator[_Need]:
+        plan = self._fleet.plan
+        for target in self._database.values():
+            ports: Iterable[int] = database_of(plan).ports
+            if plan.policy and client_role(self._fleet):
+                ports = sorted(plan.policy.ports((CLIENT, region), (DATABASE, target.cluster)))
+            yield from _egress(self._clients[region], [target], [(Protocol.TCP, port) for port in ports])
+
+    def _dns_needs(self, region: str, current: Evaluator) -> Iterator[_Need]:
+        probe = self._probes[region]
+        yield from _egress(probe, self._dns.values(), _DNS_PORTS)
+        if region not in self._dns or region not in self._database:
+            return
+        server = self._dns[region]
+        yield from _egress(self._clients[region], [server], _DNS_PORTS[:1], essential=False)  # it may query a cache
+        for port in _DNS_PORTS:
+            # A server that refuses the database too is a finding about DNS.
+            if current.decide_direction(Flow(self._database[region], server, *port), Direction.INGRESS).allowed:
+                yield _Need(Flow(probe, server, *port), Direction.INGRESS)
+
+    def _probe_pod(self, name: str, region: str, namespace: str) -> Endpoint:
+        manifest = deploy.pod_manifest(self._fleet, ProbePod(region, "", namespace, "", on_host=False), "run", "")
+        account = manifest["spec"].get("serviceAccountName", "default")
+        return self._pod(name, region, namespace, manifest["metadata"]["labels"], account)
+
+    def _pod(
+        self, name: str, region: str, namespace: str, labels: Mapping[str, str], account: str = "default"
+    ) -> Endpoint:
+        address = self._free_address(self._fleet.plan.region(region).pod_cidrs[0])
+        pod = Endpoint(name, EndpointKind.POD, address, region, namespace, service_account=account, labels=labels)
+        self._endpoints.append(pod)
+        return pod
+
+    def _free_address(self, cidr: IPv4Network) -> IPv4Address:
+        address = next((each for each in cidr if each not in self._taken), cidr[0])
+        self._taken.add(address)
+        return address
+
+
+def _egress(
+    pod: Endpoint, peers: Iterable[Endpoint], ports: Sequence[_Port], *, essential: bool = True
+) -> Iterator[_Need]:
+    for peer, port in product(peers, ports):
+        yield _Need(Flow(pod, peer, *port), Direction.EGRESS, essential)
+
+
+def _both_ways(
+    pod: Endpoint, peers: Iterable[Endpoint], ports: Sequence[_Port], *, essential: bool = True
+) -> Iterator[_Need]:
+    for peer, port in product(peers, ports):
+        yield _Need(Flow(pod, peer, *port), Direction.EGRESS, essential)
+        yield _Need(Flow(peer, pod, *port), Direction.INGRESS, essential)
+
+
+def _describe_decider(decision: DirectionDecision) -> str:
+    if decision.unresolved:
+        return f"{decision.unresolved} cannot be evaluated, and may deny"
+    if decision.isolated_by:
+        others = [path for path in decision.isolated_by if not is_probe_policy(path)]
+        return f"network policy {format_list(others or decision.isolated_by)} does not allow"
+    return f"network policy rule {decision.decider} denies"
+
+
+def _describe(needs: Sequence[_Need]) -> str:
+    """Describe denied traffic: "egress of probe pods, such as TCP 20257 to probe pods of us-east-2"."""
+    example = max(needs, key=lambda need: need.essential)
+    directions = format_list(dict.fromkeys(need.direction.value for need in needs))
+    pods = format_list(dict.fromkeys(need.pod.name for need in needs))
+    port = format_protocol_port(example.flow.protocol.value, example.flow.port)
+    peer = " of ".join(filter(None, (example.peer.name, example.peer.cluster)))
+    return f"{directions} of {pods}, such as {port} {'from' if example.direction is Direction.INGRESS else 'to'} {peer}"
+
+
+def _owner_action(need: _Need, decision: DirectionDecision) -> str:
+    """Say what lets a flow pass that our own policies cannot admit."""
+    own = need.pod if OWNED in need.pod.labels else need.peer
+    pods = f"the pods with the label {OWNED}=true in namespace {own.namespace}"
+    match decision.decider.split("/"):
+        case _ if decision.unresolved or own is need.peer:
+            change = f"allow this traffic for {pods}"
+        case ["tier", tier, "end"] if tier != DEFAULT_TIER:
+            change = f"add a policy to tier {tier} with the action Pass for {pods}"
+        case _ if decision.isolated_by:
+            change = f"allow this traffic for {pods}"
+        case [PolicyKind.ADMIN_NETWORK_POLICY.value | PolicyKind.CLUSTER_NETWORK_POLICY.value, *_]:
+            change = f"add a policy with a lower priority number and the action Pass for {pods}"
+        case _:
+            change = f"exclude {pods} from the policy's selector"
+    return f"the policies of `meshproof rbac` cannot override it; its owner has to {change}"

@@ -1,0 +1,210 @@
+"""Build the network policies that admit the traffic of a run's own pods in a cluster that denies by default.
+
+They never select a pod with the database's label, so database test pods have the same policy as the real ones. Inside
+the mesh they allow every port and protocol: a probe that is dropped at our own pod would hide a hole at its other end.
+"""
+
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass, field
+from ipaddress import ip_network
+
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
+from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE
+from meshproof.analysis.policy.model import Direction, Engine
+from meshproof.analysis.policy.probe_policies import DEFAULT_TIER_PREFIX, PROBES, TIMER
+from meshproof.analysis.policy.read import ENGINES
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.labels import NOT_ADMITTED, OUTAGE, OWNED, ROLE
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.flows import FlowEnd
+from meshproof.model.formatting import grouped
+from meshproof.model.plan import DATABASE, Plan
+from meshproof.probes.runtime.cni_api import STORED_GROUP, VERSIONS
+from meshproof.probes.runtime.rbac import installed_metadata, installed_name
+from meshproof.probes.runtime.workloads import client_namespace, look_alike_namespace
+
+CALICO_ORDER = 999
+"""Just before NetworkPolicy (1000). Deny rules of a lower order are deliberate, and keep their precedence."""
+
+API_SERVER_PORTS = (443, 6443)
+
+
+@dataclass(frozen=True)
+class Destination:
+    """A port that may be outside the mesh. `address` is "" if it is not known in advance."""
+
+    protocol: str
+    port: int
+    address: str = ""
+
+    @property
+    def cidrs(self) -> list[str]:
+        """The address as a CIDR; none for any address."""
+        return [str(ip_network(self.address))] if self.address else []
+
+
+@dataclass(frozen=True)
+class _Pods:
+    """The pods that have all of `labels` and none of `excluded`. The value None stands for any."""
+
+    labels: Mapping[str, str | None]
+    excluded: Mapping[str, str | None] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class _Allowance:
+    """A policy of any engine: pods may exchange all traffic with `mesh` (CIDRs), and connect to `destinations`."""
+
+    name: str
+    namespace: str
+    pods: _Pods
+    directions: Sequence[Direction]
+    mesh: Sequence[str]
+    destinations: Sequence[Destination]
+
+
+def network_policies(
+    fleet: Fleet,
+    region: str,
+    *,
+    only: Container[tuple[str, Direction]] | None = None,
+    engine: Engine | None = None,
+    calico_group: str = STORED_GROUP,
+    api_servers: Sequence[Destination] = (),
+) -> list[KubeObject]:
+    """Return the policies for one region's cluster, which is not contacted. All are namespaced.
+
+    Args:
+        fleet: without the capability for probe pods, there are none.
+        region: selects the namespace of the client pods.
+        only: the (namespace, direction) pairs to admit; by default all.
+        engine: whose policy kind to use; by default that of the planned CNI.
+        calico_group: the API group for Calico's kind.
+        api_servers: the endpoints of the Service `kubernetes`, which may be outside the mesh.
+    """
+    if Capability.PROBE_PODS not in fleet.effective_capabilities:
+        return []
+    policies = []
+    for allowance in _allowances(fleet, region, api_servers):
+        directions = [each for each in allowance.directions if only is None or (allowance.namespace, each) in only]
+        if not directions:
+            continue
+        name = installed_name(fleet, allowance.name)
+        match engine or ENGINES.get(fleet.plan.cni):
+            case Engine.CALICO:
+                kind = {"apiVersion": f"{calico_group}/{VERSIONS[calico_group]}", "kind": "NetworkPolicy"}
+                name = DEFAULT_TIER_PREFIX + name if calico_group == STORED_GROUP else name
+                spec = _calico_spec(allowance, directions)
+            case Engine.CILIUM:
+                kind = {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy"}
+                spec = _cilium_spec(allowance, directions)
+            case _:
+                kind = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
+                spec = _kubernetes_spec(allowance, directions)
+        policies.append({**kind, "metadata": installed_metadata(fleet, name, allowance.namespace), "spec": spec})
+    return policies
+
+
+def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -> Iterator[_Allowance]:
+    plan = fleet.plan
+    ipv6 = (each.ipv6_pod_cidr for each in plan.regions if each.ipv6_pod_cidr)
+    mesh = list(dict.fromkeys(map(str, (*plan.pod_cidrs, *plan.underlay_cidrs, *ipv6))))
+    destinations = list(dict.fromkeys((*_destinations(plan), *api_servers)))
+    excluded: dict[str, str | None] = {NOT_ADMITTED: None}
+    if plan.policy and plan.protects_database:
+        excluded |= plan.policy.role(DATABASE).labels
+
+    own_namespaces = dict.fromkeys((fleet.probe_namespace, look_alike_namespace(fleet, None)))
+    for namespace in own_namespaces:
+        yield _Allowance(PROBES, namespace, _Pods({OWNED: "true"}, excluded), list(Direction), mesh, destinations)
+    if (namespace := client_namespace(fleet, region)) not in own_namespaces:
+        # Not the look-alikes in that namespace, which must have the policy of the pods that they represent.
+        clients = _Pods({OWNED: "true", ROLE: "pod"}, excluded)
+        yield _Allowance(PROBES, namespace, clients, [Direction.EGRESS], mesh, destinations)
+    if fleet.outage_timer and Capability.DISRUPTION in fleet.effective_capabilities:
+        # At any address, because the timer must still work after an API server has been replaced.
+        ports = sorted({each.port for each in api_servers}) or API_SERVER_PORTS
+        servers = [Destination("TCP", port) for port in ports]
+        yield _Allowance(TIMER, fleet.probe_namespace, _Pods({OUTAGE: None}, excluded), [Direction.EGRESS], (), servers)
+
+
+def _destinations(plan: Plan) -> Iterator[Destination]:
+    """Only a Corefile has the addresses of forwarders and caches, so DNS is allowed to any address."""
+    yield Destination("UDP", DNS_PORT)
+    yield Destination("TCP", DNS_PORT)
+    if plan.egress:
+        yield Destination("TCP", plan.egress.port, str(plan.egress.address))
+    for flow in plan.flows:
+        target = FlowEnd.parse(flow.target)
+        if target.address or target.host:
+            yield Destination(flow.protocol.upper(), flow.port, target.address)
+
+
+def _kubernetes_spec(allowance: _Allowance, directions: Sequence[Direction]) -> KubeObject:
+    # With some CNIs, an ipBlock does not match the pods of the cluster.
+    peers = [{"namespaceSelector": {}}, *_ip_blocks(allowance.mesh)]
+    egress: list[KubeObject] = [{"to": peers}] if allowance.mesh else []
+    for each in allowance.destinations:
+        hosts = {"to": _ip_blocks(each.cidrs)} if each.cidrs else {}
+        egress.append({**hosts, "ports": [{"protocol": each.protocol, "port": each.port}]})
+    return {
+        "podSelector": _label_selector(allowance.pods),
+        "policyTypes": [each.value.title() for each in directions],
+        **_sections(directions, ingress=[{"from": peers}], egress=egress),
+    }
+
+
+def _ip_blocks(cidrs: Iterable[str]) -> list[KubeObject]:
+    return [{"ipBlock": {"cidr": cidr}} for cidr in cidrs]
+
+
+def _calico_spec(allowance: _Allowance, directions: Sequence[Direction]) -> KubeObject:
+    families = grouped((ip_network(cidr).version, cidr) for cidr in allowance.mesh).values()  # a rule cannot mix them
+    ingress = [{"action": "Allow", "source": {"nets": nets}} for nets in families]
+    egress: list[KubeObject] = [{"action": "Allow", "destination": {"nets": nets}} for nets in families]
+    for each in allowance.destinations:
+        hosts = {"nets": each.cidrs} if each.cidrs else {}
+        egress.append({"action": "Allow", "protocol": each.protocol, "destination": {**hosts, "ports": [each.port]}})
+    terms = [f"has({key})" if value is None else f"{key} == '{value}'" for key, value in allowance.pods.labels.items()]
+    for key, value in allowance.pods.excluded.items():
+        terms.append(f"!has({key})" if value is None else f"{key} != '{value}'")
+    return {
+        "order": CALICO_ORDER,
+        "selector": " && ".join(terms),
+        "types": [each.value.title() for each in directions],
+        **_sections(directions, ingress=ingress, egress=egress),
+    }
+
+
+def _cilium_spec(allowance: _Allowance, directions: Sequence[Direction]) -> KubeObject:
+    # CIDRs match only addresses without an identity. A selector that omits a key is local to the namespace or cluster.
+    peers = {
+        "Endpoints": [_label_selector(_Pods({f"k8s:{NAMESPACE}": None, f"k8s:{CLUSTER}": None}))],
+        "Entities": ["host", "remote-node", "kube-apiserver"],
+        "CIDR": allowance.mesh,
+    }
+    ingress = [{f"from{kind}": values} for kind, values in peers.items()]
+    egress: list[KubeObject] = [{f"to{kind}": values} for kind, values in peers.items() if allowance.mesh]
+    for each in allowance.destinations:
+        hosts = {"toCIDR": each.cidrs} if each.cidrs else {"toEntities": ["all"]}
+        egress.append({**hosts, "toPorts": [{"ports": [{"port": str(each.port), "protocol": each.protocol}]}]})
+    return {
+        "endpointSelector": _label_selector(allowance.pods),
+        "enableDefaultDeny": {"ingress": False, "egress": False},
+        **_sections(directions, ingress=ingress, egress=egress),
+    }
+
+
+def _sections(directions: Sequence[Direction], **rules: Sequence[KubeObject]) -> KubeObject:
+    """Return the rules of some directions, as copies: YAML would print a shared list as an alias."""
+    return {each.value: deepcopy(rules[each.value]) for each in directions}
+
+
+def _label_selector(pods: _Pods) -> KubeObject:
+    expressions: list[KubeObject] = []
+    for labels, by_value, by_key in ((pods.labels, "In", "Exists"), (pods.excluded, "NotIn", "DoesNotExist")):
+        for key, value in labels.items():
+            test = {"operator": by_key} if value is None else {"operator": by_value, "values": [value]}
+            expressions.append({"key": key, **test})
+    return {"matchExpressions": expressions}
