@@ -92,7 +92,7 @@ def require_probe_traffic(clusters: Clusters) -> None:
     if Capability.PROBE_PODS not in clusters.fleet.effective_capabilities:
         return
     traffic = ProbeTraffic(clusters.fleet, read_policies(clusters))
-    problems = []
+    problems: list[str] = []
     for region in clusters.regions:
         command = grant_command(clusters, region, "FILE")
         problems += (f"{region}: {each.describe(command)}" for each in traffic.obstacles(region) if each.fatal)

@@ -112,8 +112,8 @@ class FlowEvaluator:
         probe = self._trials[attempt.trial]
         if probe.result is FlowResult.UNDECIDED or not probe.source.healthy:
             return Outcome.INCONCLUSIVE, probe.trial.detail or "the source failed its loopback self-check", None
-        denial = self._policy.denial_at_probe(probe) if self._is_predictable(probe) else None
-        if denial and any(map(is_probe_policy, denial.isolated_by)):
+        at_probe = self._policy.denial_at_probe(probe) if self._is_predictable(probe) else None
+        if at_probe and any(map(is_probe_policy, at_probe.isolated_by)):
             remedy = "declare the flow, and run `meshproof rbac FILE --apply`"
             return Outcome.INCONCLUSIVE, f"the network policy for probe pods does not allow it; {remedy}", None
         return self._closed(attempt, probe) if flow.closed else self._open(flow, attempt, probe)

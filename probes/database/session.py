@@ -37,6 +37,8 @@ MAX_MESSAGE_LENGTH = 300
 ADDRESS_PREFIX = re.compile(r"connection to server at .*?, port \d+ failed: ")
 APPLICATION_NAME = "meshproof"
 MAX_CANARY_KIB = 64
+ROW_KEY = re.compile(r"(?<=[/{-])((?:Table|Tenant)/\d*).*", re.DOTALL)
+"""A key of CockroachDB, or a span such as /Table/1{20/2/"a"-21}, and all that follows: its end is not marked."""
 
 _LOGIN_ERRORS = {
     "28P01": r"password authentication failed|no password supplied|password is expired",
@@ -215,7 +217,7 @@ class SqlSession:
         self._connection.close()
 
     def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
-        self.notices += filter(None, (notice.message_primary, notice.message_detail))
+        self.notices += map(_without_keys, filter(None, (notice.message_primary, notice.message_detail)))
 
     def _classify_error(self, error: psycopg.Error) -> SqlFailure:
         """Classify an error, and close the connection if it timed out or broke."""
@@ -282,4 +284,9 @@ def _describe_rows(names: list[str], rows: Rows) -> str:
 def _error_message(error: psycopg.Error) -> str:
     """Return the first line of an error without the local tunnel address, which would only confuse."""
     message = error.diag.message_primary or str(error) or type(error).__name__
-    return ADDRESS_PREFIX.sub("", message.strip().splitlines()[0])[:MAX_MESSAGE_LENGTH]
+    return ADDRESS_PREFIX.sub("", _without_keys(message).strip().splitlines()[0])[:MAX_MESSAGE_LENGTH]
+
+
+def _without_keys(message: str) -> str:
+    """An error about any statement can name the bounds of a range, which are values from the user's rows."""
+    return ROW_KEY.sub(r"\1...", message)

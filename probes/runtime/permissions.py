@@ -193,7 +193,8 @@ def _workload_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
         namespace = scope.database_namespace
         yield from _allow("delete watch", "", "pods", namespace, "to recreate a database pod")
         yield RbacRule("get", "", "pods", namespace, "to confirm that a killed container has died")
-        yield RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover")
+        if scope.fleet.provider != "attach":
+            yield RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover")
         yield RbacRule("list", "apps", "statefulsets", namespace, "to detect an operator or a pending rollout")
         yield RbacRule("list", "", "persistentvolumeclaims", namespace, "to confirm that the data outlasts its pod")
         yield from _allow("get update", "apps", "statefulsets/scale", namespace, "to stop a region's database")

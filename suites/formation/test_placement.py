@@ -25,6 +25,7 @@ from meshproof.model.facts import (
     Placement,
     ZoneConfiguration,
 )
+from meshproof.model.facts.database import count_ranges
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts
 
@@ -110,9 +111,11 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
         )
     return conclude(
         expected=f"all data has replicas in at least {min_regions} regions and tolerates the loss of any one",
-        examined=len(stable),
+        examined=count_ranges(stable),
         what="replicated instances" if has_primary(database) else "ranges",
-        measured=format_counts((replica.region for unit in stable for replica in unit.replicas), "replicas in"),
+        measured=format_counts(
+            (replica.region for unit in stable for replica in unit.replicas * unit.count), "replicas in"
+        ),
         violations=violations,
         gaps=gaps,
         warnings=[
@@ -129,7 +132,7 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
 def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
     """Group units by layout: groups with system ranges first, then by descending size."""
     groups = grouped((replica_layout(placement), placement) for placement in placements)
-    return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -len(group[1])))
+    return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -count_ranges(group[1])))
 
 
 def _too_few_regions_finding(

@@ -24,7 +24,7 @@ from meshproof.analysis.survival.outages import (
     sample_size_gaps,
     select_outages,
 )
-from meshproof.model.facts.database import Database
+from meshproof.model.facts.database import Database, count_ranges
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
@@ -87,8 +87,9 @@ def test_quorum_loss_stops_writes_without_data_loss(
             return conclude_outages(
                 expected=expected, outages=relevant, examined=0, gaps=gaps, what="two-region outages"
             )
-        if quorate := sum(any(not loses_quorum(plan, database, x, each.regions) for each in relevant) for x in ranges):
-            reason = f"the two surviving regions keep a quorum for {quorate} of {len(ranges)} system ranges"
+        kept = (x for x in ranges if any(not loses_quorum(plan, database, x, each.regions) for each in relevant))
+        if quorate := count_ranges(kept):
+            reason = f"the two surviving regions keep a quorum for {quorate} of {count_ranges(ranges)} system ranges"
             return not_tested(expected, f"needs a loss of quorum: {reason}", opt_in=True)
     for outage in complete_outages(relevant, gaps, "operations", "finals"):
         examined += 1

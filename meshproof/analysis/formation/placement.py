@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary, region_of_node
 from meshproof.model.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
-from meshproof.model.facts.database import split_owner
+from meshproof.model.facts.database import count_ranges, split_owner
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import check_file_first, format_list, pluralize
 from meshproof.model.measurements import format_groups
@@ -154,7 +154,8 @@ def _survival(
             "declared in database.single_region" if declared else "",
             "all databases depend on the system ranges" if unit.system and not has_primary(database) else setting,
             placement_cause(layout, [unit], MIN_REGIONS, database.zones),
-            f"{pluralize(len(stable), 'range')} without quorum, such as {unit.unit} of {unit.owner} ({layout})",
+            f"{pluralize(count_ranges(stable), 'range')} without quorum, "
+            f"such as {unit.unit} of {unit.owner} ({layout})",
         )
         return Survival(name, region, False, "; ".join(filter(None, reasons)), declared)
     if gaps or lost:

@@ -18,7 +18,7 @@ from meshproof.analysis.survival.availability import (
 )
 from meshproof.analysis.survival.outages import surviving_regions
 from meshproof.model.facts import COCKROACHDB, Database, Impact, Milestone, Outage, Placement, RangeSample
-from meshproof.model.facts.database import TEMPORARY_PREFIX, SurvivalGoal, split_owner
+from meshproof.model.facts.database import TEMPORARY_PREFIX, SurvivalGoal, count_ranges, split_owner
 from meshproof.model.facts.operation import CANARY
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -53,7 +53,7 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
     if mode not in SINGLE_POD_MODES:  # a node counts a range as unavailable only if it has a replica of it
         units = [unit for unit in units if any(each.region not in ("", *regions) for each in unit.replicas)]
-    return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), len(units), unknown)
+    return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), count_ranges(units), unknown)
 
 
 def option_name(database: str) -> str:

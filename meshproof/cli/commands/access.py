@@ -166,7 +166,7 @@ def _admit_probes(fleet: Fleet, *, revoke: bool) -> None:
     for handle in fleet.clusters:
         region = handle.region
         with administrator(handle) as cluster:
-            policies = _needed_policies(fleet, cluster, traffic) if traffic else []
+            policies = _needed_policies(fleet, region, cluster, traffic) if traffic else []
             deleted = manifest.apply_network_policies(cluster, fleet.probe_namespace, policies)
         for each in policies:
             click.echo(f"{region}: applied {each['kind']} {each['metadata']['namespace']}/{each['metadata']['name']}")
@@ -177,8 +177,7 @@ def _admit_probes(fleet: Fleet, *, revoke: bool) -> None:
                 click.echo(f"{region}: warning: {obstacle.describe('')}")
 
 
-def _needed_policies(fleet: Fleet, cluster: Cluster, traffic: ProbeTraffic) -> list[KubeObject]:
-    region = cluster.region
+def _needed_policies(fleet: Fleet, region: str, cluster: Cluster, traffic: ProbeTraffic) -> list[KubeObject]:
     if gap := traffic.unread(region):
         raise ProvisionError(
             "the network policies could not be read, so those for the probes were not updated",
@@ -186,10 +185,12 @@ def _needed_policies(fleet: Fleet, cluster: Cluster, traffic: ProbeTraffic) -> l
             observed=gap.error,
             remedy="run the command again, or pass --no-network-policy",
         )
+    if not (restricted := traffic.restricted(region)):
+        return []
     return network_policies(
         fleet,
         region,
-        only=traffic.restricted(region),
+        only=restricted,
         engine=traffic.engine(region),
         calico_group=calico_group(cluster),
         api_servers=list(_api_servers(cluster)),

@@ -4,6 +4,7 @@ All engines share these types. Fields that an engine does not support stay empty
 """
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Self
@@ -116,10 +117,10 @@ class Replica:
 
 @dataclass(frozen=True)
 class Placement:
-    """The replicas of one replication unit: a range (CockroachDB) or the entire instance (PostgreSQL).
+    """The replicas of ranges with the same owners and nodes (CockroachDB), or of the entire instance (PostgreSQL).
 
     Attributes:
-        unit: "range 71" or "instance".
+        unit: "range 71", "range 71 with 3 more" or "instance".
         owner: a table (`bank.accounts`, or `"bank.eu".accounts`), "system", "meta" or "timeseries".
         replicas: voting and non-voting replicas.
         leader: the leaseholder or primary node; "" if not reported.
@@ -127,6 +128,7 @@ class Placement:
         system: the entire cluster depends on this unit, as on the meta and liveness ranges.
         shared_with: further owners. Since v23.1 adjacent tables, even of different databases, may share a range.
         dropped: it holds only dropped tables and awaits garbage collection; None if the SQL user cannot tell.
+        count: the number of ranges.
     """
 
     unit: str
@@ -137,6 +139,7 @@ class Placement:
     system: bool = False
     shared_with: tuple[str, ...] = ()
     dropped: bool | None = False
+    count: int = 1
 
     @property
     def owners(self) -> tuple[str, ...]:
@@ -147,6 +150,11 @@ class Placement:
     def databases(self) -> frozenset[str]:
         """The SQL databases of its owners."""
         return frozenset(split_owner(owner)[0] for owner in self.owners)
+
+
+def count_ranges(units: Iterable[Placement]) -> int:
+    """Return the number of ranges that some units stand for."""
+    return sum(unit.count for unit in units)
 
 
 def split_owner(owner: str) -> tuple[str, str]:

@@ -122,7 +122,12 @@ class ProbeMonitor:
         return tuple(all_pods)
 
     def logs(self) -> Mapping[str, str | ProbeError]:
-        """Return the log tail, or the error, of each database pod and dependency, keyed by "REGION.POD"."""
+        """Return the log tail, or the error, of each database pod and dependency, keyed by "REGION.POD".
+
+        The logs of attached clusters are not read, because they can quote the user's statements and rows.
+        """
+        if self._clusters.fleet.provider == "attach":
+            return {}
         plan = self._clusters.fleet.plan
         database, policy = database_of(plan), plan.policy or PolicyPlan()
         needed = {flow.target for flow in policy.allow if flow.source == DATABASE}

@@ -33,6 +33,7 @@ from meshproof.polling import poll
 from meshproof.probes.database import rows, temporary
 from meshproof.probes.database.cockroachdb import console, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
+from meshproof.probes.database.cockroachdb.ranges import RangeReader, read_database_placement, read_lease_regions
 from meshproof.probes.database.cockroachdb.rebalancing import (
     METRICS_TIMEOUT,
     await_stable_placement,
@@ -103,6 +104,10 @@ class CockroachDB:
         self._planned_nodes = sum(map(self._plan.replicas_in, self._regions))
         self._dialer = dialer
         self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
+        self._health_sessions = ExitStack()
+        self._health_query: QueryFunction | None = None
+        self._unhealthy = ""
+        self._next_health_check = 0.0
 
     # --- sessions ---------------------------------------------------------------------------------------------------
 
@@ -166,7 +171,7 @@ class CockroachDB:
                 for unit in ranges
             )
 
-        read = partial(statements.read_database_placement, query, self.database)
+        read = partial(read_database_placement, query, self.database)
         if settled(poll(read, until=settled, within=REPLICATION_TIMEOUT, wait=rebalancing.POLL_INTERVAL)):
             return ""
         return f"the workload database is still under-replicated after {REPLICATION_TIMEOUT.total_seconds():g} s"
@@ -178,24 +183,49 @@ class CockroachDB:
         temporary.dropped(self.database)
 
     def close(self) -> None:
-        """Close the dialer."""
+        """Close the session of `unhealthy_reason`, and the dialer."""
+        self._close_health_session()
         self._dialer.close()
 
     # --- status -----------------------------------------------------------------------------------------------------
 
     def unhealthy_reason(self) -> str:
-        """Return "" if all planned nodes are live and all ranges fully replicated, or else the reason."""
-        if reason := self._members.incomplete_reason():
-            return reason
-        planned = self._planned_nodes
+        """Return "" if all planned nodes are live and all ranges fully replicated, or else the reason.
+
+        Callers poll this while the cluster is busiest. Until it is healthy, one session stays open, and the last reason
+        is repeated until the metrics can have changed. "" is always a new result. Not thread-safe.
+        """
+        if self._unhealthy and time.monotonic() < self._next_health_check:
+            return self._unhealthy
         try:
-            with self._status() as (_, cluster):
-                live = self._count_live_nodes(cluster)
-                if live < planned:
-                    return f"{live} of {planned} nodes are live"
-                counts, gaps = self._counts(cluster)
+            self._unhealthy = self._members.incomplete_reason() or self._check_health(self._health_session())
         except DatabaseError as error:
-            return str(error)
+            self._unhealthy = str(error)
+        if not self._unhealthy:
+            self._close_health_session()
+        self._next_health_check = time.monotonic() + rebalancing.POLL_INTERVAL.total_seconds()
+        return self._unhealthy
+
+    def _health_session(self) -> QueryFunction:
+        """Return the open session if its node still answers, or else a new one. Raises DatabaseError."""
+        if self._health_query:
+            try:
+                _release(self._health_query)
+            except DatabaseError:
+                self._close_health_session()
+        if not self._health_query:
+            _, self._health_query = self._health_sessions.enter_context(self._status())
+        return self._health_query
+
+    def _close_health_session(self) -> None:
+        self._health_query = None
+        self._health_sessions.close()
+
+    def _check_health(self, cluster: QueryFunction) -> str:
+        live = self._count_live_nodes(cluster)
+        if live < self._planned_nodes:
+            return f"{live} of {self._planned_nodes} nodes are live"
+        counts, gaps = self._counts(cluster)
         if gaps:
             return gaps[0].error
         unhealthy = _count_unhealthy_ranges(counts)
@@ -218,7 +248,7 @@ class CockroachDB:
                 if primary := self._user_primary(query):
                     return primary
                 with ignore_errors("reading the leaseholders", DatabaseError):
-                    if leaders := list(filter(None, statements.read_lease_regions(query, self.database))):
+                    if leaders := list(filter(None, read_lease_regions(query, self.database))):
                         return max(leaders, key=leaders.count)
                 return next(
                     (goal.primary for goal in statements.read_goals(query) if goal.database == self.database), ""
@@ -504,18 +534,19 @@ def _stable_placement(
 ) -> tuple[tuple[Placement, ...], bool]:
     """Return `await_stable_placement` without temporary databases other than `workload`. May add to `gaps`."""
 
-    def read() -> Iterator[Placement]:
-        ranges, complete = statements.read_placement(query, cluster)
-        if not complete and (gap := Gap("", "the system ranges", _NO_LIVENESS, ("placement",))) not in gaps:
-            gaps.append(gap)
-        for unit in ranges:
-            if workload and workload in unit.databases:
-                owner, *others = (owner.replace(workload, WORKLOADS_DATABASE) for owner in unit.owners)
-                yield replace(unit, owner=owner, shared_with=tuple(others))
-            elif not all(map(temporary.is_temporary, unit.databases)):
-                yield unit
+    def wanted(unit: Placement) -> bool:
+        return workload in unit.databases or not all(map(temporary.is_temporary, unit.databases))
 
-    return await_stable_placement(lambda: list(read()))
+    def renamed(unit: Placement) -> Placement:
+        owner, *others = (owner.replace(workload, WORKLOADS_DATABASE) for owner in unit.owners)
+        return replace(unit, owner=owner, shared_with=tuple(others))
+
+    reader = RangeReader(query, cluster)
+    ranges, complete = reader.read_all()
+    if not complete:
+        gaps.append(Gap("", "the system ranges", _NO_LIVENESS, ("placement",)))
+    units, waited = await_stable_placement(reader, ranges, wanted)
+    return tuple(map(renamed, units)) if workload else units, waited
 
 
 def _count_unhealthy_ranges(counts: Iterable[ReplicationCount]) -> int:

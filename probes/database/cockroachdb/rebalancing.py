@@ -1,17 +1,20 @@
 """Wait for replica moves to finish, so that a transient placement is not evaluated."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 
+from meshproof.analysis.formation.placement import MIN_REGIONS, replica_layout
 from meshproof.model.facts import Placement
 from meshproof.polling import poll
+from meshproof.probes.database.cockroachdb.ranges import RangeReader, Ranges, RangeState, by_state, to_placements
 
-POLL_INTERVAL = timedelta(seconds=3)
+POLL_INTERVAL = timedelta(seconds=10)
+"""Nodes refresh their range metrics this often."""
+
 REBALANCE_TIMEOUT = timedelta(minutes=1)
 """Time to move one range, at most 512 MiB by default."""
 
-METRICS_TIMEOUT = timedelta(seconds=20)
-"""Nodes refresh their range metrics every 10 s."""
+METRICS_TIMEOUT = 2 * POLL_INTERVAL
 
 
 def is_rebalancing(unit: Placement) -> bool:
@@ -19,25 +22,49 @@ def is_rebalancing(unit: Placement) -> bool:
     return unit.moving or sum(replica.voter for replica in unit.replicas) % 2 == 0
 
 
-def await_stable_placement(read: Callable[[], Sequence[Placement]]) -> tuple[tuple[Placement, ...], bool]:
-    """Poll until every range has been observed in a stable state, or the timeout expires.
+def await_stable_placement(
+    reader: RangeReader, listed: Ranges, wanted: Callable[[Placement], bool]
+) -> tuple[tuple[Placement, ...], bool]:
+    """Read the tables with a rebalancing range again, until each range was stable once or the timeout expires.
 
     Rebalancing is continuous, so the ranges need not be stable at the same time.
 
     Returns:
-        The last stable (or else the current) placement of each range, and whether more than one poll was needed.
+        The worst stable (or else the current) placement of each `wanted` range, and whether any was waited for.
+
+    Raises:
+        DatabaseError: a listing failed.
     """
-    settled: dict[str, Placement] = {}
-    polls = 0
+    ranges = dict(listed)
+    pending: list[int] = []
+    waited = False
 
-    def sample() -> tuple[Placement, ...]:
-        nonlocal polls
-        polls += 1
-        placements = read()
-        settled.update({unit.unit: unit for unit in placements if not is_rebalancing(unit)})
-        return tuple(settled.get(unit.unit, unit) for unit in placements)
+    def is_settled() -> bool:
+        nonlocal waited
+        if pending:
+            waited = True
+            _update(ranges, pending, reader.read_again(ranges, pending))
+        pending.clear()
+        for state, ids in by_state(ranges):
+            if is_rebalancing(state.placement) and wanted(state.placement) and not state.placement.dropped:
+                pending.extend(ids)
+        return not pending
 
-    found = poll(
-        sample, until=lambda units: not any(map(is_rebalancing, units)), within=REBALANCE_TIMEOUT, wait=POLL_INTERVAL
-    )
-    return found, polls > 1
+    poll(is_settled, within=REBALANCE_TIMEOUT, wait=POLL_INTERVAL)
+    return tuple(filter(wanted, to_placements(ranges))), waited
+
+
+def _update(ranges: Ranges, pending: Iterable[int], current: Ranges) -> None:
+    for range_id in pending:  # it is either in `current`, or was merged into a range that is
+        del ranges[range_id]
+    for new, ids in by_state(current):
+        for old, same in by_state({each: ranges.get(each, new) for each in ids}):
+            ranges.update(dict.fromkeys(same, min(new, old, key=_rank)))
+
+
+def _rank(state: RangeState) -> tuple[bool, bool, int]:
+    """Order stable placements first and, among them, those that tolerate less."""
+    layout = replica_layout(state.placement)
+    voters = [number for _, number in layout.voters]
+    survives = 2 * max(voters, default=0) < sum(voters)
+    return is_rebalancing(state.placement), survives, min(len(layout.regions), MIN_REGIONS)

@@ -1,8 +1,7 @@
 """Query CockroachDB's status over SQL and convert the rows to facts.
 
-`SHOW` statements are preferred because they work when crdb_internal is restricted. Range listings contain store IDs,
-not node IDs; `kv_store_status` maps one to the other. Where releases differ, the newest form of a statement is tried
-first. Any column may be NULL, for example for a node that has left gossip.
+`SHOW` statements are preferred because they work when crdb_internal is restricted.
+Any column may be NULL, for example for a node that has left gossip.
 """
 
 import json
@@ -10,15 +9,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from itertools import chain, pairwise, repeat
+from itertools import pairwise
 from typing import Any, TypeAlias
 
-from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     DatabaseNode,
     NodeLink,
-    Placement,
-    Replica,
     ReplicationCount,
     SurvivalGoal,
     ZoneConfiguration,
@@ -52,27 +48,10 @@ COUNTS = (
 )
 """Store metrics, persisted every 10 s. The fallback if the metrics endpoint is unreachable."""
 
-RANGES = "SHOW CLUSTER RANGES WITH TABLES"
-"""Omits DETAILS, which would contact every leaseholder."""
-
-OLD_RANGES = (
-    "SELECT range_id, start_pretty AS start_key, database_name, table_name, replicas, replica_localities, "
-    "voting_replicas, learner_replicas FROM crdb_internal.ranges_no_leases"
-)
-
 UNSUPPORTED = "0A000"
 """The SQLSTATE of a query about nodes or stores in a virtual cluster."""
 
-_UNKNOWN_FORM = ("42601", "42703", "42P01", UNSUPPORTED)
-"""Syntax error, undefined column, undefined table."""
-
 _VERSION = re.compile(r"\bv\d+\.\d+\.\d+\S*")
-_LIVENESS_KEY = re.compile(r"/System/NodeLiveness(?!Max)")
-_USER_TABLE_KEY = re.compile(r"(/Tenant/\d+)?/Table/([5-9]\d|\d{3,})")
-"""IDs below 50 are reserved for system tables."""
-
-_SYSTEM_KEYS = ("/Meta", "/System", "/NamespaceTable", "/Min")
-_TIME_SERIES = "/System/tsd"
 _OFFSET_FLAG = "--max-offset"
 _UNITS_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _DURATION_PART = re.compile(rf"([\d.]+)({'|'.join(_UNITS_S)})")
@@ -113,8 +92,9 @@ def read_goals(query: QueryFunction) -> tuple[SurvivalGoal, ...]:
 
 
 def read_zones(query: QueryFunction) -> tuple[ZoneConfiguration, ...]:
-    """Return all zone configurations."""
-    return tuple(ZoneConfiguration(str(row["target"]), str(row["raw_config_sql"] or "")) for row in query(ZONES))
+    """Return the zone configurations, except those of partitions, which are often named after their values."""
+    rows = (row for row in query(ZONES) if not str(row["target"]).startswith("PARTITION "))
+    return tuple(ZoneConfiguration(str(row["target"]), str(row["raw_config_sql"] or "")) for row in rows)
 
 
 def read_nodes(query: QueryFunction, now: datetime) -> tuple[DatabaseNode, ...]:
@@ -183,111 +163,6 @@ def read_range_counts(query: QueryFunction) -> tuple[ReplicationCount, ...]:
         ReplicationCount(str(row["node_id"]), to_int(row["underreplicated"]), to_int(row["unavailable"]))
         for row in query(COUNTS)
     )
-
-
-def read_placement(query: QueryFunction, cluster: QueryFunction | None = None) -> tuple[tuple[Placement, ...], bool]:
-    """Return every range, once even if tables share it, and whether the node liveness range is among them.
-
-    Args:
-        query: of the SQL user's own session.
-        cluster: of the system virtual cluster, if that session is in another one, which lists only its own ranges.
-    """
-    rows = list(_first_supported(query, RANGES, OLD_RANGES))
-    if cluster and cluster is not query:
-        listed = {row["range_id"] for row in rows}
-        for row in (row for row in cluster(RANGES) if row["range_id"] not in listed):
-            tenant = re.match(r"/Tenant/(\d+)", row.get("start_key") or "")
-            rows.append({**row, "database_name": f"virtual-cluster-{tenant[1]}"} if tenant else row)
-    sees_all = False
-    # Other users get no names for tables on which they have no privilege.
-    with ignore_errors("reading is_superuser", DatabaseError):
-        sees_all = any(map(_is_nameless, rows)) and "on" in query("SHOW is_superuser")[0].values()
-    complete = any(_LIVENESS_KEY.match(row.get("start_key") or "") for row in rows)
-    return _parse_ranges(rows, _read_store_nodes(cluster or query), sees_all=sees_all), complete
-
-
-def read_database_placement(query: QueryFunction, database: str) -> tuple[Placement, ...]:
-    """Return the ranges of one database, with store IDs for nodes."""
-    rows = query(f"SHOW RANGES FROM DATABASE {database}")
-    # The form before v23.2 does not tell voters apart. With three regions and the goal "region", all replicas vote.
-    return _parse_ranges([{"voting_replicas": row["replicas"], **row, "database_name": database} for row in rows], {})
-
-
-def read_lease_regions(query: QueryFunction, database: str) -> tuple[str, ...]:
-    """Return the leaseholder's region for each range of a database."""
-    statement = f"SHOW RANGES FROM DATABASE {database}"
-    rows = _first_supported(query, f"{statement} WITH DETAILS", statement)
-    return tuple(locality_tier(row.get("lease_holder_locality"), "region") for row in rows)
-
-
-def _first_supported(query: QueryFunction, statement: str, older_form: str) -> Rows:
-    try:
-        return query(statement)
-    except DatabaseError as error:
-        if error.code not in _UNKNOWN_FORM:
-            raise
-    return query(older_form)
-
-
-def _read_store_nodes(query: QueryFunction) -> Mapping[int, str]:
-    try:
-        return {int(row["store_id"]): str(row["node_id"]) for row in query(STORES)}
-    except DatabaseError:
-        return {}
-
-
-def _parse_ranges(rows: Rows, nodes_by_store: Mapping[int, str], *, sees_all: bool = False) -> tuple[Placement, ...]:
-    ranges: dict[int, list[Mapping[str, Any]]] = {}
-    for row in rows:
-        ranges.setdefault(int(row["range_id"]), []).append(row)
-    return tuple(_parse_range(ranges[range_id], nodes_by_store, sees_all=sees_all) for range_id in sorted(ranges))
-
-
-def _parse_range(rows: Rows, nodes_by_store: Mapping[int, str], *, sees_all: bool) -> Placement:
-    """Merge the rows of a range, one per table."""
-    row, named = rows[0], [row for row in rows if not _is_nameless(row)]
-    # `replica_localities` is parallel to `replicas`; `voting_replicas` has a different order.
-    localities = dict(zip(row["replicas"] or (), chain(row["replica_localities"] or (), repeat(None)), strict=False))
-    voters = set(row["voting_replicas"] or ())
-    owner, *others = dict.fromkeys(map(_owner, named)) or [str(row["start_key"])]
-    return Placement(
-        unit=f"range {row['range_id']}",
-        owner=owner,
-        replicas=tuple(
-            Replica(nodes_by_store.get(store, f"store {store}"), locality_tier(locality, "region"), store in voters)
-            for store, locality in sorted(localities.items())
-        ),
-        moving=bool(row.get("learner_replicas")),
-        system=any(map(_is_system, rows)),
-        shared_with=tuple(others),
-        dropped=False if named else sees_all or None,
-    )
-
-
-def _is_nameless(row: Mapping[str, Any]) -> bool:
-    """Return whether the row is of a user's table whose database is NULL or an ID in brackets, as after a DROP."""
-    names = (row.get("database_name") or "[", row.get("table_name") or "")
-    return any(name.startswith("[") for name in names) and bool(_USER_TABLE_KEY.match(row.get("start_key") or ""))
-
-
-def _owner(row: Mapping[str, Any]) -> str:
-    start, database = str(row.get("start_key") or ""), row.get("database_name")
-    if start.startswith(_TIME_SERIES):
-        return "timeseries"
-    if start.startswith("/Meta"):
-        return "meta"
-    if database:
-        database = '"{}"'.format(database.replace('"', '""')) if re.search(r'[."/]', database) else database
-        return f"{database}.{row['table_name']}" if row.get("table_name") else str(database)
-    return "system" if start.startswith(_SYSTEM_KEYS) else start
-
-
-def _is_system(row: Mapping[str, Any]) -> bool:
-    """Return whether the cluster depends on this range. It can operate without time series."""
-    start = str(row.get("start_key") or "")
-    if start.startswith(_TIME_SERIES):
-        return False
-    return row.get("database_name") == "system" or start.startswith(_SYSTEM_KEYS)
 
 
 def _parse_max_offsets(args: Iterable[str]) -> Iterable[float]:

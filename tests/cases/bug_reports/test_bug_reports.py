@@ -16,7 +16,7 @@ from meshproof.analysis.parsers import cilium, kvstoremesh
 from meshproof.kube.errors import ProbeError
 from meshproof.model import facts
 from meshproof.model.fleet import Fleet
-from meshproof.probes.database.cockroachdb import statements
+from meshproof.probes.database.cockroachdb import ranges, statements
 from meshproof.probes.observers.cilium import addressing, federation, forwarding, health, kvstore, settings
 from meshproof.probes.observers.cilium.api import CliOutput
 from meshproof.probes.observers.observer import families
@@ -161,7 +161,7 @@ def database(case):
         return next((result for fragment, result in rows.items() if fragment in statement), [])
 
     if "SHOW CLUSTER RANGES" in rows:
-        placement, _ = statements.read_placement(query)
+        placement = ranges.to_placements(ranges.RangeReader(query).read_all()[0])
         observed = replace(
             observed, placement=placement, goals=statements.read_goals(query), zones=statements.read_zones(query)
         )

@@ -150,7 +150,7 @@ def test_only_a_certain_denial_of_the_probes_stops_a_run(monkeypatch):
     with pytest.raises(ProbeError, match=r"knp/meshproof/lockdown does not allow.*\n.*meshproof rbac .* --apply"):
         check(lockdown)
     check(replace(lockdown, gaps=(Gap(EAST, "namespaces", "timed out", ("namespaces",)),)))
-    check(stored(DEFAULT_DENY[NATIVE], document("crd.antrea.io/v1beta1", "ClusterNetworkPolicy", "unmodelled")))
+    check(stored(DEFAULT_DENY[NATIVE], document("crd.antrea.io/v1beta1", "NetworkPolicy", "unmodelled", PROBES)))
     check(stored(kubernetes("breaks-the-database", EAST), kubernetes("breaks-dns", "kube-system")))
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from meshproof.cli.main import main
 from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, PodSettings
 from meshproof.model.plan import Cni
 from meshproof.probes import preflight
@@ -247,7 +248,8 @@ def test_long_run_id_is_valid_label():
 @pytest.fixture
 def calico_pods(cluster):
     metadata = {"name": "calico-node-a", "namespace": "kube-system", "labels": {"k8s-app": "calico-node"}}
-    cluster.collections["/api/v1/pods"] = [{"metadata": metadata, "status": {"phase": "Running"}}]
+    spec = {"hostNetwork": True, "containers": [{"name": "calico-node"}]}
+    cluster.collections["/api/v1/pods"] = [{"metadata": metadata, "spec": spec, "status": {"phase": "Running"}}]
 
 
 def test_preflight_passes(mesh, calico_pods):
@@ -283,6 +285,7 @@ def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pyt
     cluster.collections[f"{NAMESPACE}/pods"] = []
     file, applied = str(pytestconfig.rootpath / "examples/environments/aws-calico.yaml"), []
     monkeypatch.setattr("meshproof.cli.commands.access.administrator", lambda _handle: nullcontext(cluster))
+    monkeypatch.setattr("meshproof.cli.commands.access.read_policies", lambda _clusters: Policies((), ()))
     monkeypatch.setattr(rbac, "serves_admission_policies", bool)
     monkeypatch.setattr(rbac, "apply", lambda _cluster, _installation, objects: applied.extend(objects) or [])
     assert main([word.replace("FILE", file) for word in remedy.split()[1:]]) == 0

@@ -142,3 +142,10 @@ def test_marks_samples_that_the_agent_or_the_stream_held_up(monkeypatch):
     for line in (b"[1, 1, 1, [true], [], 0]", b"[2, 2, 2, [true], [], 0]", b"[3, 10, 10, [true], [], 4]"):
         rounds(ROUND_MARK + line + b"\n")
     assert [sample.delayed for sample in samples.paths] == [None, (102, 105), (106, 110)]
+
+
+def test_the_logs_of_an_attached_database_are_not_read():
+    handles = tuple(ClusterHandle(region, "", region) for region in REGIONS)
+    with closing(Clusters(Fleet(PLAN, "attach", handles, frozenset()), "run")) as clusters:
+        clusters.cluster = FakeCluster
+        assert ProbeMonitor(clusters, ProbeSet("run", "meshproof", "never", ()), None).logs() == {}

@@ -9,6 +9,7 @@ import json
 import re
 import sqlite3
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -114,6 +115,7 @@ class ClusterDouble:
         self.out_of_gossip: set[int] = set()
         self.split_tables: list[str] = []
         self.console_down = False
+        self.zone_targets: list[str] = []
         self.cluster_id = dict.fromkeys(REGIONS, "3f0b5d5e-7a53-4d0e-9a53-b9a4d7f8c1aa")
         self.executed: list[str] = []
 
@@ -137,6 +139,8 @@ class ClusterDouble:
             raise SqlError("28P01", "password authentication failed")
         if client.settings.get("default_transaction_read_only") == "on" and "INSERT" in text:
             raise SqlError("25006", "cannot execute INSERT in a read-only transaction")
+        if source := re.fullmatch(r"(SELECT .*? FROM )\[(SHOW .*)\](.*)", text):
+            return select_from(self.execute(region, client, source[2], ()), f"{source[1]}source{source[3]}")
         for word, change in self.after.items():
             if text.startswith(word):
                 change()
@@ -222,6 +226,7 @@ class ClusterDouble:
             [
                 ("RANGE default", "ALTER RANGE default CONFIGURE ZONE USING num_replicas = 3"),
                 ("DATABASE shop", statement),
+                *((target, f"ALTER {target} CONFIGURE ZONE USING num_replicas = 5") for target in self.zone_targets),
             ],
         )
 
@@ -285,7 +290,16 @@ class ClusterDouble:
             rows.append(row)
             if row[3] == "ledger":  # several small tables share a range
                 rows.append((row[0], row[1], row[2], "bank", *row[4:]))
-        return Table(columns, rows)
+        rows = [(*row, row[3] and "public", sorted({*row[4]} - {*row[6]})) for row in rows]
+        return Table([*columns, ("schema_name", TEXT), ("non_voting_replicas", INT8S)], rows)
+
+    def _table_ranges(self, region, client, text):
+        database, _, table = (name.replace('""', '"') for name in re.findall(r'"((?:[^"]|"")+)"', text))
+        listing = self._ranges(region, client, text)
+        if not (rows := [row for row in listing.rows if row[2:4] == (database, table)]):
+            raise SqlError("42P01", f'relation "{table}" does not exist')
+        kept = [index for index, (name, _) in enumerate(listing.columns) if not name.endswith("_name")]
+        return Table([listing.columns[index] for index in kept], [[row[index] for index in kept] for row in rows])
 
     def _leases(self, region, client, text):
         if "WITH" in text and self.release < (23, 2):
@@ -434,6 +448,7 @@ _STATEMENTS = (
     (r"SELECT .* FROM crdb_internal.kv_node_status", ClusterDouble._status),
     (r"SELECT .* FROM crdb_internal.ranges_no_leases", ClusterDouble._old_ranges),
     (r"SHOW CLUSTER RANGES", ClusterDouble._ranges),
+    (r"SHOW RANGES FROM TABLE", ClusterDouble._table_ranges),
     (r"SHOW RANGES FROM DATABASE", ClusterDouble._leases),
     (r"SHOW is_superuser", ClusterDouble._superuser),
     (r"ALTER TABLE \w+ SPLIT AT", ClusterDouble._split),
@@ -441,6 +456,22 @@ _STATEMENTS = (
     (r"ALTER DATABASE", ClusterDouble._alter_database),
     (r"DROP DATABASE", ClusterDouble._drop_database),
 )
+
+
+def select_from(source: Table, query: str) -> Table:
+    """Run a query over the table `source` on SQLite, with JSON for arrays."""
+    types = dict(source.columns) | dict.fromkeys(re.findall(r"array_agg\(\w+\) AS (\w+)", query), INT8S)
+    with closing(sqlite3.connect(":memory:")) as engine:
+        engine.create_function("regexp_replace", 3, lambda text, old, new: re.sub(old, new, text, count=1))
+        engine.create_function("array_to_string", 2, lambda array, comma: comma.join(map(str, json.loads(array))))
+        engine.execute(f"CREATE TABLE source ({', '.join(dict(source.columns))})")
+        encoded = ([_json(each) if isinstance(each, list) else each for each in row] for row in source.rows)
+        engine.executemany(f"INSERT INTO source VALUES ({','.join('?' * len(source.columns))})", encoded)
+        cursor = engine.execute(query.replace("array_agg", "json_group_array"))
+        columns = [(name, types.get(name, TEXT)) for name, *_ in cursor.description]
+        arrays = [kind in (INT8S, TEXTS) for _, kind in columns]
+        rows = [[json.loads(x) if array else x for x, array in zip(row, arrays, strict=True)] for row in cursor]
+    return Table(columns, rows)
 
 
 def _json(value: object) -> str:

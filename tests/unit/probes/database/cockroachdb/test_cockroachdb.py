@@ -198,7 +198,7 @@ class TestRebalancing:
             else:
                 orders.voters, node.underreplicated = (1, 2, 4, 5, 7), 0
 
-        cluster.after["SHOW CLUSTER RANGES"] = advance
+        cluster.after["SHOW RANGES FROM TABLE"] = advance
         assert set(outcomes(plan, database.observe()).values()) == {Outcome.MET}
 
     def test_prepare_waits_for_up_replication(self, cluster, database):
@@ -324,7 +324,7 @@ def test_range_query_timeout_affects_only_placement(cluster, database, plan):
 def test_maps_store_ids_to_node_ids(cluster, database):
     units = {unit.owner: unit for unit in database.observe().placement}
     assert units.keys() >= {"meta", "system.descriptor"}
-    assert {replica.node for replica in units["meshproof.ledger"].replicas} == {"1", "2", "4", "5", "7"}
+    assert {replica.node for replica in units["shop.orders"].replicas} == {"1", "2", "4", "5", "7"}
 
 
 def test_unreachable_cluster_is_a_gap(plan, certificates):

@@ -16,11 +16,12 @@ import pytest
 from meshproof.analysis.formation.placement import survival_table
 from meshproof.analysis.survival.impact import predict_impact
 from meshproof.model.facts import Impact
+from meshproof.model.facts.database import count_ranges
 from meshproof.model.facts.operation import TABLE_OPERATIONS, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Canary
 from meshproof.model.verdict import Outcome
-from meshproof.probes.database.cockroachdb import statements
+from meshproof.probes.database.cockroachdb import ranges
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, adapter, served
 from tests.unit.probes.database.cockroachdb.real_cluster import real_cluster
@@ -76,7 +77,7 @@ def test_everything_that_an_outage_needs(database, plan):
     assert database.prepare() == ""
     assert database.primary_region() in REGIONS
     with database._status() as (query, _):
-        assert len(statements.read_database_placement(query, database.database)) >= len(TABLE_OPERATIONS)
+        assert count_ranges(ranges.read_database_placement(query, database.database)) >= len(TABLE_OPERATIONS)
     placement = database.read_placement()
     assert "meshproof" in {name for unit in placement.placement for name in unit.databases}
     assert predict_impact(plan, placement, OutageMode.PODS, REGIONS[:1]) == Impact()
@@ -101,3 +102,15 @@ def test_everything_that_an_outage_needs(database, plan):
         with closing(database.connect_canary(REGIONS[0], canary, within=TIMEOUT)) as session:
             response = session.run(OperationType.READ, "", (), within=TIMEOUT)
         assert (response.result, response.code, response.values, response.message) == (result, code, (), "")
+
+
+def test_the_server_groups_ranges_and_lists_one_table(database):
+    with database._status() as (query, _):
+        sent = []
+        reader = ranges.RangeReader(lambda text: sent.append(text) or query(text))
+        listed, _ = reader.read_all()
+        own = {number for number, state in listed.items() if "shop" in state.placement.databases}
+        assert own
+        assert own <= reader.read_again(listed, own).keys()
+    if ranges.OLD_RANGES not in sent:
+        assert [text for text in sent if ranges.RANGES in text] == [ranges.GROUPED_RANGES]

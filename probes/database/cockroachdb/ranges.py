@@ -1,0 +1,251 @@
+"""List CockroachDB's ranges, grouped by table and replica set.
+
+Listings contain store IDs, not node IDs; `kv_store_status` maps one to the other. A start key holds the values of
+indexed columns, so it is cut after the table's ID.
+Where releases differ, the newest form of a statement is tried first.
+"""
+# ruff: noqa: S608 - the statements consist of constants and quoted identifiers
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import chain, repeat
+from typing import Any, TypeAlias
+
+from meshproof.logs import ignore_errors
+from meshproof.model.facts import Placement, Replica
+from meshproof.model.formatting import grouped
+from meshproof.probes.database.cockroachdb.statements import STORES, UNSUPPORTED, QueryFunction, Rows, locality_tier
+from meshproof.probes.database.interface import DatabaseError
+
+_KEY_VALUES = "(Table/[0-9]+)/.*"
+_REPLICA_SET = "replicas, replica_localities, non_voting_replicas, learner_replicas"
+# The ranges of one replica set list the same voters, each in its own order.
+_AGGREGATES = "min(array_to_string(voting_replicas, ',')) AS voters, array_agg(range_id) AS range_ids"
+
+RANGES = "SHOW CLUSTER RANGES WITH TABLES"
+"""Omits DETAILS, which would contact every leaseholder."""
+
+GROUPED_RANGES = (
+    f"SELECT regexp_replace(start_key, '{_KEY_VALUES}', '\\1') AS start_key, database_name, schema_name, table_name, "
+    f"{_REPLICA_SET}, {_AGGREGATES} FROM [{RANGES}] GROUP BY 1, database_name, schema_name, table_name, {_REPLICA_SET}"
+)
+OLD_RANGES = (
+    "SELECT range_id, start_pretty AS start_key, database_name, table_name, replicas, replica_localities, "
+    "voting_replicas, learner_replicas FROM crdb_internal.ranges_no_leases"
+)
+
+MAX_TABLES = 50
+"""For more tables than this, one listing of the cluster replaces a statement for each."""
+
+_UNKNOWN_FORM = ("42601", "42703", "42P01", "42803", "42883", UNSUPPORTED)
+"""Syntax error; undefined column or table; grouping error; undefined function."""
+
+_NO_DATABASE = "3D000"
+_NO_PRIVILEGE = "42501"
+
+_LIVENESS_KEY = re.compile(r"/System/NodeLiveness(?!Max)")
+_USER_TABLE_KEY = re.compile(r"(/Tenant/\d+)?/Table/([5-9]\d|\d{3,})")
+"""IDs below 50 are reserved for system tables."""
+
+_SYSTEM_KEYS = ("/Meta", "/System", "/NamespaceTable", "/Min")
+_TIME_SERIES = "/System/tsd"
+
+
+@dataclass(frozen=True)
+class RangeState:
+    """What ranges have in common. `table` is the quoted SQL name of one of their tables, or ""."""
+
+    placement: Placement
+    table: str
+
+
+Ranges: TypeAlias = dict[int, RangeState]
+"""By range ID. The ranges of one row of a listing share one object."""
+
+
+class RangeReader:
+    """Reads ranges. Its methods raise DatabaseError.
+
+    Args:
+        query: of the SQL user's own session.
+        cluster: of the system virtual cluster, if that session is in another one, which lists only its own ranges.
+    """
+
+    def __init__(self, query: QueryFunction, cluster: QueryFunction | None = None) -> None:
+        self._query = query
+        self._cluster = cluster or query
+
+    def read_all(self) -> tuple[Ranges, bool]:
+        """Return every range, and whether the node liveness range is among them."""
+        rows = _list_cluster(self._query)
+        system_rows = [] if self._cluster is self._query else list(map(_name_tenant, _list_cluster(self._cluster)))
+        sees_all = False
+        # Other users get no names for tables on which they have no privilege.
+        with ignore_errors("reading is_superuser", DatabaseError):
+            sees_all = (
+                any(map(_is_nameless, rows + system_rows)) and "on" in self._query("SHOW is_superuser")[0].values()
+            )
+        ranges = _parse_ranges(system_rows, self._nodes, sees_all=sees_all)
+        ranges |= _parse_ranges(rows, self._nodes, sees_all=sees_all)
+        return ranges, any(_LIVENESS_KEY.match(row["start_key"]) for row in rows + system_rows)
+
+    def read_again(self, known: Ranges, ids: Collection[int]) -> Ranges:
+        """Return the current state of some ranges, and of others in their tables. A range that was merged is absent."""
+        tables = {known[each].table for each in ids}
+        if all(tables) and len(tables) <= MAX_TABLES:
+            try:
+                return self._read_tables(known, sorted(tables))
+            except DatabaseError as error:
+                if error.code not in (*_UNKNOWN_FORM, _NO_DATABASE, _NO_PRIVILEGE):
+                    raise
+        return self.read_all()[0]
+
+    def _read_tables(self, known: Ranges, tables: Iterable[str]) -> Ranges:
+        ranges: Ranges = {}
+        for table in tables:
+            source = f"[SHOW RANGES FROM TABLE {table}]"
+            example = next(state for state in known.values() if state.table == table)
+            for row in self._query(f"SELECT {_REPLICA_SET}, {_AGGREGATES} FROM {source} GROUP BY {_REPLICA_SET}"):
+                replicas = _replicas(row, self._nodes)
+                # This listing has no names. A range that is new was split from another one of the table.
+                for state, ids in by_state({each: known.get(each, example) for each in row["range_ids"]}):
+                    placement = replace(state.placement, replicas=replicas, moving=bool(row["learner_replicas"]))
+                    ranges |= dict.fromkeys(ids, RangeState(placement, state.table))
+        return ranges
+
+    @cached_property
+    def _nodes(self) -> Mapping[int, str]:
+        """Node IDs by store ID; empty without access to crdb_internal."""
+        try:
+            return {int(row["store_id"]): str(row["node_id"]) for row in self._cluster(STORES)}
+        except DatabaseError:
+            return {}
+
+
+def by_state(ranges: Ranges) -> list[tuple[RangeState, list[int]]]:
+    """Return each shared object with the IDs of its ranges. Hashing by value would cost too much for every range."""
+    groups = grouped((id(state), range_id) for range_id, state in ranges.items())
+    return [(ranges[ids[0]], ids) for ids in groups.values()]
+
+
+def to_placements(ranges: Ranges) -> tuple[Placement, ...]:
+    """Return one unit for the ranges that have the same owners and replicas, in the order of their lowest IDs."""
+    groups: dict[Placement, list[int]] = {}
+    for state, ids in by_state(ranges):
+        groups.setdefault(state.placement, []).extend(ids)
+    units = []
+    for placement, ids in sorted(groups.items(), key=lambda group: min(group[1])):
+        name = f"range {min(ids)}" + (f" with {len(ids) - 1} more" if len(ids) > 1 else "")
+        units.append(replace(placement, unit=name, count=len(ids)))
+    return tuple(units)
+
+
+def read_database_placement(query: QueryFunction, database: str) -> tuple[Placement, ...]:
+    """Return the ranges of the workload's database, with store IDs for nodes."""
+    rows = query(f"SHOW RANGES FROM DATABASE {database}")
+    # The form before v23.2 does not tell voters apart. With three regions and the goal "region", all replicas vote.
+    named = [{"voting_replicas": row["replicas"], **row, "database_name": database} for row in rows]
+    return to_placements(_parse_ranges(named, {}))
+
+
+def read_lease_regions(query: QueryFunction, database: str) -> tuple[str, ...]:
+    """Return the leaseholder's region for each range of a database."""
+    statement = f"SHOW RANGES FROM DATABASE {database}"
+    rows = _first_supported(query, f"{statement} WITH DETAILS", statement)
+    return tuple(locality_tier(row.get("lease_holder_locality"), "region") for row in rows)
+
+
+def _first_supported(query: QueryFunction, *forms: str) -> Rows:
+    for statement in forms[:-1]:
+        try:
+            return query(statement)
+        except DatabaseError as error:
+            if error.code not in _UNKNOWN_FORM:
+                raise
+    return query(forms[-1])
+
+
+def _list_cluster(query: QueryFunction) -> list[Mapping[str, Any]]:
+    rows = _first_supported(query, GROUPED_RANGES, RANGES, OLD_RANGES)
+    return [{**row, "start_key": re.sub(_KEY_VALUES, r"\1", row.get("start_key") or "", flags=re.S)} for row in rows]
+
+
+def _name_tenant(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Adapt a row of the system virtual cluster, whose tables the user's own session cannot name."""
+    tenant = re.match(r"/Tenant/(\d+)", row["start_key"])
+    database = f"virtual-cluster-{tenant[1]}" if tenant else row.get("database_name")
+    return {**row, "database_name": database, "schema_name": None}
+
+
+def _parse_ranges(rows: Rows, nodes: Mapping[int, str], *, sees_all: bool = False) -> Ranges:
+    """A range is in one row for each of its tables. A row has one range, unless the server has grouped them."""
+    rows_by_range: dict[int, list[int]] = {}
+    for index, row in enumerate(rows):
+        for range_id in row.get("range_ids") or [row["range_id"]]:
+            rows_by_range.setdefault(range_id, []).append(index)
+    ranges: Ranges = {}
+    for indexes, ids in grouped((tuple(indexes), each) for each, indexes in rows_by_range.items()).items():
+        ranges |= dict.fromkeys(ids, _parse_range([rows[index] for index in indexes], nodes, sees_all=sees_all))
+    return ranges
+
+
+def _parse_range(rows: Rows, nodes: Mapping[int, str], *, sees_all: bool) -> RangeState:
+    named = [row for row in rows if not _is_nameless(row)]
+    owner, *others = sorted(set(map(_owner, named))) or [str(rows[0]["start_key"])]
+    placement = Placement(
+        unit="",
+        owner=owner,
+        replicas=_replicas(rows[0], nodes),
+        moving=bool(rows[0].get("learner_replicas")),
+        system=any(map(_is_system, rows)),
+        shared_with=tuple(others),
+        dropped=False if named else sees_all or None,
+    )
+    return RangeState(placement, _table_name(named[0]) if named else "")
+
+
+def _replicas(row: Mapping[str, Any], nodes: Mapping[int, str]) -> tuple[Replica, ...]:
+    """`replica_localities` is parallel to `replicas`; the voters have a different order."""
+    localities = dict(zip(row["replicas"] or (), chain(row["replica_localities"] or (), repeat(None)), strict=False))
+    voters = set(map(int, row["voters"].split(",")) if row.get("voters") else row.get("voting_replicas") or ())
+    return tuple(
+        Replica(nodes.get(store, f"store {store}"), locality_tier(locality, "region"), store in voters)
+        for store, locality in sorted(localities.items())
+    )
+
+
+def _table_name(row: Mapping[str, Any]) -> str:
+    parts = [row.get(column) or "" for column in ("database_name", "schema_name", "table_name")]
+    return ".".join(map(_quote, parts)) if all(parts) else ""
+
+
+def _quote(identifier: str) -> str:
+    return '"{}"'.format(identifier.replace('"', '""'))
+
+
+def _is_nameless(row: Mapping[str, Any]) -> bool:
+    """Return whether the row is of a user's table whose database is NULL or an ID in brackets, as after a DROP."""
+    names = (row.get("database_name") or "[", row.get("table_name") or "")
+    return any(name.startswith("[") for name in names) and bool(_USER_TABLE_KEY.match(row.get("start_key") or ""))
+
+
+def _owner(row: Mapping[str, Any]) -> str:
+    start, database = str(row.get("start_key") or ""), row.get("database_name")
+    if start.startswith(_TIME_SERIES):
+        return "timeseries"
+    if start.startswith("/Meta"):
+        return "meta"
+    if database:
+        database = _quote(database) if re.search(r'[."/]', database) else database
+        return f"{database}.{row['table_name']}" if row.get("table_name") else str(database)
+    return "system" if start.startswith(_SYSTEM_KEYS) else start
+
+
+def _is_system(row: Mapping[str, Any]) -> bool:
+    """Return whether the cluster depends on this range. It can operate without time series."""
+    start = str(row.get("start_key") or "")
+    if start.startswith(_TIME_SERIES):
+        return False
+    return row.get("database_name") == "system" or start.startswith(_SYSTEM_KEYS)
