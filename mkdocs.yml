@@ -50,6 +50,7 @@ nav:
       - reference/security.md
       - reference/gate.md
       - reference/reports.md
+      - reference/changes.md
       - reference/html-report.md
       - reference/diagnosis.md
       - reference/drift.md

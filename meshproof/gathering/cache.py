@@ -1,27 +1,31 @@
-"""The fact cache: each family is gathered once, under a file lock, and every process reads it from the run folder.
+"""The fact cache: each family is gathered under a file lock, and every process reads it from the run folder.
 
 `Prefetch` gathers the families that a run needs concurrently, from its start, so that checks only wait for their facts.
-A family that it did not foresee is gathered on first use.
+A family that it did not foresee is gathered on first use. If the clusters change meanwhile, it gathers the families of
+the checks that would fail again, and the checks wait for that too.
 """
 
 import gc
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import CancelledError
 from contextlib import AbstractContextManager, ExitStack, suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
+from meshproof.gathering.repetition import Failure, Repeater, combine
 from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.bugs import as_inconclusive
 from meshproof.model.catalogue import Catalogue
+from meshproof.model.changes import Observation
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Fleet
 from meshproof.probes.observers.observer import families, predecessors
+from meshproof.storage.changes import ChangeLog
 from meshproof.storage.facts import GATHERING, facts_file, read_facts, read_failure, write_facts, write_failure
 from meshproof.storage.files import write_json
 from meshproof.storage.locks import hold_lock, lease_folder, lock_file
@@ -29,7 +33,7 @@ from meshproof.storage.run_folder import Run
 from meshproof.storage.selection import SelectedCheck
 
 TIMELINE = "gathering.json"
-"""In the run folder: the start and end of each family, in seconds since the gathering began."""
+"""In the run folder: the start and end of the last observation of each family, in seconds since the gathering began."""
 
 CLEANUP_TIMEOUT = timedelta(seconds=10)
 """How long cancelled observers may take to delete what they created."""
@@ -37,9 +41,12 @@ CLEANUP_TIMEOUT = timedelta(seconds=10)
 DATABASE_TIMEOUT = timedelta(minutes=2)
 """The database observer is not aborted: it needs the probe pods to drop its temporary SQL database."""
 
+_FINAL = "final-facts"
+"""The name of the lock that is held for as long as a family may be gathered again."""
+
 
 class FactCache:
-    """The facts of a run, stored as one JSON file per family and gathered at most once.
+    """The facts of a run, stored as one JSON file per family.
 
     Failures are cached too: every check that needs the family is inconclusive with the same error.
     """
@@ -49,7 +56,9 @@ class FactCache:
         self._run = run
         self._fleet = fleet
         self._folder = run.facts
+        self._log = ChangeLog(run)
         self._loaded: dict[str, object] = {}
+        self._versions: dict[str, int] = {}
         self.cancelled = False
 
     def file(self, family: str) -> Path:
@@ -58,18 +67,36 @@ class FactCache:
 
     def read(self, family: str) -> Any:
         """Return a family, gathering it if necessary. Raises RequirementInconclusive if that fails."""
-        if family not in self._loaded:
-            path, failure = self.file(family), self._failure_file(family)
-            with self.lock(family):
-                if not (path.exists() or failure.exists()):
-                    self.await_predecessors(family)
-                    self.gather(family)
-            if family not in self._loaded:
-                if not path.exists():
-                    raise read_failure(failure)
-                self._loaded[family] = read_facts(path, families()[family].kind)
+        with self.lock(family):
+            if not (self.file(family).exists() or self._failure_file(family).exists()):
+                self.await_predecessors(family)
+                self.gather(family)
+            if not self.file(family).exists():
+                raise read_failure(self._failure_file(family))
+            if self._versions.get(family) != self._version(family):
+                self._remember(family, read_facts(self.file(family), families()[family].kind))
                 gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
-        return self._loaded[family]
+            return self._loaded[family]
+
+    def _remember(self, family: str, facts: object) -> None:
+        self._loaded[family] = facts
+        self._versions[family] = self._version(family)
+
+    def _version(self, family: str) -> int:
+        return self.file(family).stat().st_mtime_ns
+
+    def await_final(self, names: Collection[str]) -> None:
+        """Wait for the families and, if something that they depend on has changed, for the end of all repetitions."""
+        self.await_families(names)
+        changed = {change.dependency for change in self._log.read().changes}
+        if changed and any(min(changed) <= families()[name].depends_on for name in names):
+            self.await_families([_FINAL])
+
+    def prepare_repetition(self, names: Collection[str]) -> None:
+        """Prepare for `gather` to replace these families."""
+        for path in filter(Path.exists, map(self.file, names)):
+            self._log.keep_superseded(path)
+        self._source.prepare_repetition(names, self._run, self._fleet)
 
     def lock(self, family: str) -> AbstractContextManager[object]:
         """Return the lock that is held while a family is pending or being gathered."""
@@ -103,6 +130,7 @@ class FactCache:
                 error, component=f"the {family} observer", context=f"cannot gather {family} facts"
             )
             write_failure(self._failure_file(family), str(failure), failure)
+            self.file(family).unlink(missing_ok=True)
             return
         finally:
             marker.unlink()
@@ -110,7 +138,8 @@ class FactCache:
         for gap in getattr(facts, "gaps", ()):
             log.info("gap in the %s facts: %s", family, gap)
         write_facts(self.file(family), facts)
-        self._loaded[family] = facts
+        self._failure_file(family).unlink(missing_ok=True)
+        self._remember(family, facts)
 
     def _observe(self, family: str) -> object:
         self._raise_if_cancelled()
@@ -157,41 +186,89 @@ class Prefetch:
 
     The constructor takes the lock of every family, so a check in any process waits instead of gathering. It also takes
     the environment's lease until the last family is done, which defers disruptive checks.
+
+    `find_failures` evaluates the checks, and returns the families of each that fails. It is only called after a change.
     """
 
-    def __init__(self, facts: FactCache, names: Collection[str], run: Run, fleet: Fleet) -> None:
-        self._facts, self._run = facts, run
+    def __init__(
+        self,
+        facts: FactCache,
+        names: Collection[str],
+        run: Run,
+        fleet: Fleet,
+        find_failures: Callable[[], Mapping[Failure, Collection[str]]] = dict,
+    ) -> None:
+        self._facts = facts
+        self._run = run
+        self._find_failures = find_failures
         self._start = time.monotonic()
         self._timeline: dict[str, tuple[float, float]] = {}
-        lease = ExitStack()
-        lease.enter_context(hold_lock(lease_folder(fleet), exclusive=False))
-        locks = {family: ExitStack() for family in names}
-        for family, lock in locks.items():
-            lock.enter_context(facts.lock(family))
-        self._threads = {family: _start_thread(family, self._gather, family, lock) for family, lock in locks.items()}
-        self._supervisor = _start_thread("prefetch", self._release_when_done, lease)
+        self._observations: dict[str, Observation] = {}
+        self._stopped = threading.Event()
+        locks = ExitStack()
+        locks.enter_context(hold_lock(lease_folder(fleet), exclusive=False))
+        locks.enter_context(facts.lock(_FINAL))
+        self._threads = self._start_observers(names)
+        self._repeating = False
+        self._supervisor = _start_thread("prefetch", self._supervise, locks)
 
     def stop(self, cancel: Callable[[], None]) -> None:
         """If families are unfinished, call `cancel` to abort their observers, and wait for them to clean up."""
-        if any(thread.is_alive() for thread in self._threads.values()):
+        self._stopped.set()
+        if self._repeating or any(thread.is_alive() for thread in self._threads.values()):
             self._facts.cancelled = True
             cancel()
         self._supervisor.join(CLEANUP_TIMEOUT.total_seconds())
         if database := self._threads.get("database"):
             database.join(DATABASE_TIMEOUT.total_seconds())
 
-    def _release_when_done(self, lease: ExitStack) -> None:
-        with lease:
-            for thread in self._threads.values():
-                thread.join()
+    def _start_observers(self, names: Collection[str]) -> dict[str, threading.Thread]:
+        locks = {family: ExitStack() for family in names}
+        for family, lock in locks.items():
+            lock.enter_context(self._facts.lock(family))
+        # A family may build on those before it, so a change since the first of them counts for all.
+        since = datetime.now(UTC)
+        return {family: _start_thread(family, self._gather, family, lock, since) for family, lock in locks.items()}
 
-    def _gather(self, family: str, lock: ExitStack) -> None:
+    def _await_observers(self) -> None:
+        for thread in self._threads.values():
+            thread.join()
+
+    def _supervise(self, locks: ExitStack) -> None:
+        with locks, ignore_errors("repeating observations", CancelledError, OSError):
+            self._await_observers()
+            changes = ChangeLog(self._run)
+            repeater = Repeater(changes, sleep=self._sleep)
+            while changes.read().changes and (names := self._doubtful_families(repeater)):
+                self._repeat(names)
+
+    def _doubtful_families(self, repeater: Repeater) -> set[str]:
+        failures = {} if self._stopped.is_set() else self._find_failures()
+        observations = {
+            failure: combine(self._observations[name] for name in names) for failure, names in failures.items()
+        }
+        return {name for failure in repeater.select(observations) for name in failures[failure]}
+
+    def _repeat(self, names: Collection[str]) -> None:
+        log.info("gathering again: %s", ", ".join(sorted(names)))
+        self._repeating = True
+        self._facts.prepare_repetition(names)
+        self._threads = self._start_observers(names)
+        self._await_observers()
+        self._repeating = False
+
+    def _sleep(self, seconds: float) -> None:
+        if self._stopped.wait(seconds):
+            raise CancelledError
+
+    def _gather(self, family: str, lock: ExitStack, since: datetime) -> None:
         # The cache records an observer's error. After any other, such as a full disk, a check retries and reports it.
         with lock, ignore_errors(f"prefetching the {family} facts", Exception):
             self._facts.await_predecessors(family)
             start = time.monotonic()
             self._facts.gather(family)
             self._timeline[family] = round(start - self._start, 2), round(time.monotonic() - self._start, 2)
+        self._observations[family] = Observation(since, datetime.now(UTC), families()[family].depends_on)
 
     def write_timeline(self) -> None:
         """Write `TIMELINE`. Raises OSError."""

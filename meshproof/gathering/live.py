@@ -2,11 +2,11 @@
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TypeVar
@@ -14,8 +14,10 @@ from typing import TypeVar
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
+from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
+from meshproof.model.changes import Dependency
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, Policies
 from meshproof.model.fleet import Capability, Fleet
@@ -28,6 +30,7 @@ from meshproof.probes.observers.reachability.idle import open_idle_connections
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
+from meshproof.probes.runtime.replacement import replace_lost_pods
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
@@ -35,9 +38,10 @@ from meshproof.provision.outages.journal import Journal, journal_of, run_journal
 from meshproof.provision.outages.probe_pods import DeleteProbePods
 from meshproof.provision.progress import Progress
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
+from meshproof.storage.changes import ChangeLog
 from meshproof.storage.facts import facts_file, read_facts
 from meshproof.storage.files import write_json, write_text
-from meshproof.storage.locks import hold_pod_ip_lock
+from meshproof.storage.locks import hold_pod_ip_lock, lock_file
 from meshproof.storage.run_folder import ENVIRONMENT, Run
 from meshproof.storage.run_log import read_events
 from meshproof.storage.selection import read_selection
@@ -77,6 +81,7 @@ class LiveSource:
         self._up: Fleet | None = None
         self._heal: Callable[[], object] = tuple
         self._clusters: Clusters | None = None
+        self._monitor: ChangeMonitor | None = None
 
     @cached_property
     def provider(self) -> Provider:
@@ -105,12 +110,13 @@ class LiveSource:
                 fleet = allow_disruption(fleet, self._disruption)
             fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
+            self._monitor = monitor = ChangeMonitor(self.clusters(run, fleet), ChangeLog(run))
+            ready.add_done_callback(lambda _: monitor.start())  # the start of an environment is no change
             identities = executor.submit(preflight.identify_clusters, self.clusters(run, fleet))
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
-            if any("idle" in check.families for check in read_selection(run)):
-                self._open_idle_connections(run, fleet)
+            self._open_idle_connections(run, fleet, self.probe_set(run))
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
         return replace(fleet, identities=identities.result())
@@ -119,6 +125,8 @@ class LiveSource:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
         if self.failure():
             self._forget_changes()
+        if self._monitor is not None:
+            self._monitor.stop()
         undo, self._undo = ([], []) if self._keep else (self._undo, [])
         errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
@@ -185,16 +193,26 @@ class LiveSource:
         """
         if not families()[family].needs_database:
             return
-        reason = database_readiness.settle(run, self.clusters(run, fleet), self.probe_set(run), partitions)
+        reason = database_readiness.settle(
+            run, self.clusters(run, fleet), self.intact_probe_set(run, fleet), partitions
+        )
         if reason and family == "database":
             raise RequirementInconclusive(reason)
 
+    def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
+        """Bring the probe pods up to date, and have the database waited for again."""
+        self.clusters(run, fleet).repetition += 1
+        (run.facts / database_readiness.SETTLED).unlink(missing_ok=True)
+        with _lock_probe_set(run):
+            self._replace_probes(run, fleet, redeploy=True, reconnect="idle" in names)
+
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Gather one family with its observer."""
-        probe_set = self.probe_set(run)
-        with ExitStack() as locks:
+        probe_set = self.intact_probe_set(run, fleet)
+        with ExitStack() as stack:
+            stack.callback(self._flush_changes)  # a check must not find the facts before the changes
             if family in ("enforcement", "flows") and uses_every_node(probe_set):
-                locks.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
+                stack.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
             return observe(family, self.clusters(run, fleet), probe_set)
 
     def clusters(self, run: Run, fleet: Fleet) -> Clusters:
@@ -204,17 +222,44 @@ class LiveSource:
                 fleet, run.id, lambda: _gathered(run, "networks", CloudNetworks) or self.provider.networks(fleet)
             )
             self._clusters.policies = lambda: _gathered(run, "policies", Policies)
+            self._clusters.before_delete = ChangeLog(run).announce_deletion
+            self._clusters.known_to_respond = run.fleet.exists()  # in a worker, the controller has reached them
             self._clusters.port_scan_width = self._port_scan
             self._clusters.deadline = time.monotonic() + (POD_TTL + self._outage_time(fleet)).total_seconds()
         return self._clusters
 
     def probe_set(self, run: Run) -> ProbeSet:
-        """Return the probe pods that the controller deployed."""
+        """Return the probe pods as they were last deployed."""
         return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
 
-    def _open_idle_connections(self, run: Run, fleet: Fleet) -> None:
-        if Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
-            open_idle_connections(self.clusters(run, fleet), self.probe_set(run))
+    def intact_probe_set(self, run: Run, fleet: Fleet) -> ProbeSet:
+        """Like `probe_set`, but first replace the pods that were lost. All processes of the run share the result."""
+        self._flush_changes()
+        with _lock_probe_set(run):
+            checked = self.probe_set(run).checked or run.started
+            completed = (change for change in ChangeLog(run).read().changes if change.completed)
+            if any(change.dependency is Dependency.NETWORK and change.end > checked for change in completed):
+                self._replace_probes(run, fleet)
+            return self.probe_set(run)
+
+    def _replace_probes(self, run: Run, fleet: Fleet, *, redeploy: bool = False, reconnect: bool = False) -> None:
+        if Capability.PROBE_PODS not in fleet.effective_capabilities:
+            return
+        before = replace(self.probe_set(run), checked=datetime.now(UTC))
+        after = replace_lost_pods(self.clusters(run, fleet), before, redeploy=redeploy)
+        if reconnect or after.pods != before.pods:
+            after = replace(after, generation=after.generation + 1)
+            self._open_idle_connections(run, fleet, after)
+        write_text(run.probes, to_json(after))
+
+    def _flush_changes(self) -> None:
+        if self._monitor is not None:
+            self._monitor.flush()
+
+    def _open_idle_connections(self, run: Run, fleet: Fleet, probe_set: ProbeSet) -> None:
+        needed = any("idle" in check.families for check in read_selection(run))
+        if needed and Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
+            open_idle_connections(self.clusters(run, fleet), probe_set)
 
     def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
         try:
@@ -249,6 +294,10 @@ class LiveSource:
 def _is_deleted(fleet: Fleet) -> bool:
     """Return whether the provider has deleted the clusters that it created, and with them their kubeconfigs."""
     return bool(fleet.state_dir) and not any(Path(handle.kubeconfig).exists() for handle in fleet.clusters)
+
+
+def _lock_probe_set(run: Run) -> AbstractContextManager[object]:
+    return lock_file(run.folder / ".probes.lock")
 
 
 def _gathered(run: Run, family: str, kind: type[F]) -> F | None:

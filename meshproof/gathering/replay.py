@@ -1,7 +1,7 @@
 """Recordings: `--record` saves the facts of a run, and `--replay` uses them as its source."""
 
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from pathlib import Path
 
@@ -66,6 +66,9 @@ class Recording:
         """Do nothing: a recording runs no observer."""
 
     def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
+        """Do nothing: a recording is static."""
+
+    def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
         """Do nothing: a recording is static."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:

@@ -1,6 +1,6 @@
 """The interface that a live environment and a recording share as sources of facts."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
 from meshproof.analysis.diagnosis.partition import Partitions
@@ -44,6 +44,9 @@ class Source(Protocol):
         Raises:
             RequirementInconclusive: a network partition makes gathering the family futile.
         """
+
+    def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
+        """Prepare for gathering these families again, after the clusters have changed."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Gather one fact family, bypassing the cache."""

@@ -4,7 +4,7 @@ import json
 import re
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import CancelledError
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
@@ -13,16 +13,19 @@ from http import HTTPStatus
 from urllib.parse import urlencode
 
 from urllib3 import BaseHTTPResponse
-from urllib3.exceptions import HTTPError, ProtocolError, ReadTimeoutError, SSLError
+from urllib3.exceptions import ConnectTimeoutError, HTTPError, ProtocolError, ReadTimeoutError, SSLError
 
+from meshproof.kube.authorization import SELF_REVIEWS, review_of_denial
 from meshproof.kube.errors import (
     ApiError,
+    ApiNotListening,
     ApiTlsError,
     ApiUnreachable,
     DeadlineExceeded,
     ExecFailed,
     KubeconfigError,
     PodGone,
+    RequestError,
     suppress_status,
 )
 from meshproof.kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, describe_command, run_to_completion
@@ -72,6 +75,7 @@ class Cluster:
         server: the API server's URL.
         authorities: the trusted CA certificates as PEM; "" for the system's.
         description: region, server, proxy and context, for messages.
+        before_delete: called with the path of each object that is about to be deleted.
         policy: the timeout and retries of its requests.
         view: its nodes, pods, Services and EndpointSlices, and their changes.
 
@@ -88,7 +92,8 @@ class Cluster:
         self.region, self.server, self.ca_bundle = handle.region, transport.server, transport.ca_bundle
         proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
         self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
-        self.policy = RequestPolicy(handle.request_timeout)
+        self.policy = RequestPolicy(handle.request_timeout, is_denied=self._confirm_denial)
+        self.before_delete: Callable[[str], None] = lambda _path: None
         self.view = ClusterView(self, mesh_namespaces)
         self._reads_view = bool(mesh_namespaces)
         self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
@@ -170,6 +175,7 @@ class Cluster:
 
     def delete(self, path: str, *, grace_seconds: int | None = None) -> None:
         """Delete an object and its dependents, if it exists. By default a pod gets its own grace period."""
+        self.before_delete(path)
         options: KubeObject = {"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}
         if grace_seconds is not None:
             options["gracePeriodSeconds"] = grace_seconds
@@ -271,6 +277,17 @@ class Cluster:
             entry.result += f" {reason}"
         raise ApiError(self.region, f"{method} {path}", response.status, reason, retry_after(response.headers))
 
+    def _confirm_denial(self, error: RequestError) -> bool:
+        """Return whether a 403 is final. A starting server also refuses the review, or then allows the request."""
+        if (review := review_of_denial(str(error))) is None:
+            return True
+        try:
+            return not json.loads(self._send("POST", SELF_REVIEWS, {}, review).data)["status"]["allowed"]
+        except ApiError as failure:
+            return not (failure.transient or failure.status == HTTPStatus.FORBIDDEN)
+        except (ValueError, KeyError):
+            return False
+
     @contextmanager
     def _api_errors(self, request: str) -> Iterator[None]:
         try:
@@ -279,6 +296,8 @@ class Cluster:
             raise ApiError(self.region, request, 0, f"no credentials: {error}") from None
         except SSLError as error:
             raise ApiTlsError(self.region, request, 0, str(error)) from None
+        except ConnectTimeoutError as error:  # includes a refused connection
+            raise ApiNotListening(self.region, request, 0, str(error)) from None
         except HTTPError as error:
             raise ApiUnreachable(self.region, request, 0, str(error)) from None
         except (json.JSONDecodeError, UnicodeDecodeError) as error:

@@ -59,12 +59,20 @@ class ApiUnreachable(ApiError):  # noqa: N818
     """The connection to the API server could not be opened, broke, or timed out."""
 
 
+class ApiNotListening(ApiUnreachable):
+    """The connection could not be opened, so the request was not sent."""
+
+
 class ApiTlsError(ApiError):
     """The TLS connection to the API server failed."""
 
 
 class AdmissionError(ProbeError):
     """Admission control refused a pod. The message names the keys of the environment file to set."""
+
+
+class NodeFull(ProbeError):  # noqa: N818
+    """The kubelet rejected a pod, because its node has no room for it."""
 
 
 class PodGone(ProbeError):  # noqa: N818

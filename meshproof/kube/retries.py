@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from tenacity import RetryCallState, Retrying, wait_exponential, wait_random
 
-from meshproof.kube.errors import ApiUnreachable, RequestError
+from meshproof.kube.errors import ApiNotListening, ApiUnreachable, RequestError
 from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT
 from meshproof.model.verdict import GapReason
 from meshproof.polling import log_retry
@@ -25,8 +25,9 @@ BACKOFF = wait_exponential(multiplier=0.1, max=4) + wait_random(0, 0.1)
 class RequestPolicy:
     """Decides whether and when the requests to one server are repeated. Thread-safe.
 
-    A read is repeated after any transient failure. A write is repeated only after a 429, which the server sends before
-    it acts. No attempt starts later than `timeout` after the first failure, unless `Retry-After` asks for that.
+    A read is repeated after any transient failure. A write is repeated only if the server cannot have acted: after a
+    429, a connection that could not be opened, or a 403 that `is_denied` does not confirm. No attempt starts later than
+    `timeout` after the first failure, unless `Retry-After` asks for that.
 
     Attributes:
         timeout: the limit of one attempt, in addition to the time that a command needs for its work.
@@ -34,11 +35,18 @@ class RequestPolicy:
         retries: how many attempts were repetitions.
     """
 
-    def __init__(self, timeout: timedelta = DEFAULT_REQUEST_TIMEOUT) -> None:
+    def __init__(
+        self, timeout: timedelta = DEFAULT_REQUEST_TIMEOUT, is_denied: Callable[[RequestError], bool] = lambda _: True
+    ) -> None:
+        self._is_denied = is_denied
         self.timeout = timeout
         self.retries = 0
         self.deadline = math.inf
         self._unreachable_since = -math.inf  # a server that has never responded is not waited for
+
+    def mark_available(self) -> None:
+        """Note that the server has responded, so that its next outage is waited for."""
+        self._unreachable_since = math.inf
 
     def cancel(self) -> None:
         """Stop waiting for the server. Requests are still repeated a few times, so that cleanup can succeed."""
@@ -51,12 +59,13 @@ class RequestPolicy:
         def should_retry(state: RetryCallState) -> bool:
             nonlocal first_failure, failures
             error, now = _error_of(state), time.monotonic()
-            unreachable = isinstance(error, ApiUnreachable)
+            starting = self._is_starting(error)
+            unreachable = starting or isinstance(error, ApiUnreachable)
             if unreachable:
                 self._unreachable_since = min(self._unreachable_since, now)
             elif error is None or (isinstance(error, RequestError) and error.status):
-                self._unreachable_since = math.inf
-            if not isinstance(error, RequestError) or not error.transient:
+                self.mark_available()
+            if not isinstance(error, RequestError) or not (error.transient or starting):
                 return False
             throttled = error.status == HTTPStatus.TOO_MANY_REQUESTS
             first_failure = min(first_failure, now)
@@ -65,12 +74,16 @@ class RequestPolicy:
             # One outage of the server is waited for once, and not by each request in turn.
             down = unreachable and state.attempt_number > 1 and now - self._unreachable_since >= limit
             late = now - first_failure >= limit or error.retry_after > 2 * limit
-            retry = (read_only or throttled) and failures < ATTEMPTS and not (down or late)
+            had_no_effect = throttled or starting or isinstance(error, ApiNotListening)
+            retry = (read_only or had_no_effect) and failures < ATTEMPTS and not (down or late)
             self.retries += retry
             error.gap_reason = None if retry else GapReason.UNOBSERVED
             return retry
 
         return Retrying(retry=should_retry, wait=_delay, before_sleep=log_retry)(attempt)
+
+    def _is_starting(self, error: BaseException | None) -> bool:
+        return isinstance(error, RequestError) and error.status == HTTPStatus.FORBIDDEN and not self._is_denied(error)
 
 
 def _error_of(state: RetryCallState) -> BaseException | None:

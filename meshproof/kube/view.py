@@ -91,8 +91,12 @@ class ClusterView:
             self._informers[path].synchronize()
         return time.monotonic()
 
+    def is_current(self, *paths: str) -> bool:
+        """Return whether these kinds are being watched."""
+        return all(self._informers[path].is_current for path in paths)
+
     def changes(self, path: str, since: float) -> list[Change]:
-        """Return the changes of a kind after a `mark`, oldest first. Raises ApiError."""
+        """Return the changes of a kind that were seen after a `mark`, oldest first, without a request."""
         return self._informers[path].changes(since)
 
     def close(self) -> None:
@@ -141,8 +145,7 @@ class Informer:
             return [self._objects[key] for key in sorted(self._objects)]
 
     def changes(self, since: float) -> list[Change]:
-        """Return the changes after a time. Raises ApiError."""
-        self.synchronize()
+        """Return the changes that were seen after a time."""
         with self._lock:
             return [change for change in self._changes if change.at >= since]
 

@@ -38,6 +38,7 @@ from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Outcome
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import confirm_command
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.loader import read_optional
@@ -139,6 +140,7 @@ def _data(report: Report) -> dict[str, Any]:
             "commit": _commit(Path(__file__).parents[2]),
             "exit": report.exit_code,
             "instrument_retries": count_retries(run),
+            "changes": describe_changes(run),
             "probe_bytes": report.probe_bytes,
             "replay_of": _original_run(report.replay.manifest) if report.replay else None,
             "replay_label": report.replay.label if report.replay else "",

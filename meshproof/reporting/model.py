@@ -46,6 +46,7 @@ class RunInfo(_Model):
     commit: str | None = Field(description="The Git commit of a clone, with -dirty if it had local changes.")
     exit: int = Field(ge=0, le=255, description="The exit code.")
     instrument_retries: int = Field(description="Retried API requests and execs.")
+    changes: tuple[str, ...] = Field(default=(), description="The pods, nodes and API servers that changed meanwhile.")
     probe_bytes: int = Field(default=0, description="Bytes of the transfers and the loss, latency and payload probes.")
     replay_of: OriginalRun | None
     replay_label: str = Field(default="", description="The text that marks the reports of a replay.")

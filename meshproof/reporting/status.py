@@ -3,7 +3,7 @@
 from typing import Literal
 
 from meshproof.model.fleet import ClusterIdentity
-from meshproof.model.formatting import format_megabytes
+from meshproof.model.formatting import format_list, format_megabytes
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.gate import WAIVER_LINE
 from meshproof.reporting.model import Compliance, EnvironmentInfo, GateInfo, RequirementEntry
@@ -89,6 +89,7 @@ def header_fields(compliance: Compliance) -> dict[str, str]:
         **{f"Stand-in: {component}": substitute for component, substitute in environment.stand_ins.items()},
         "Probe traffic": format_megabytes(run.probe_bytes),
         "Retried API requests and execs": run.instrument_retries,
+        "Changed during the run": format_list(run.changes, limit=20) if run.changes else None,
         "Gate": "MUST and SHOULD requirements" if compliance.gate.level == "all" else "MUST requirements",
         "Scope": _scope(compliance.gate),
         "Filters": " ".join(compliance.gate.filters),

@@ -148,6 +148,7 @@ def _coverage(compliance: Compliance) -> Iterator[_Field]:
     yield _Field("Waivers", [WAIVER_LINE.format(**dict(waiver)) for waiver in waivers], 2, 2)
     if unneeded := compliance.gate.unneeded_exclusions:
         yield _Field("Warning", [EXCLUSIONS_LINE.format(format_list(unneeded))], 2, 2, "yellow")
+    yield _Field("Changed", compliance.run.changes, 1, 3)
     if drift := compliance.drift:
         changes = (f"{each.subject}: {each.before} -> {each.after}" for each in drift.changes)
         yield _Field("Drift", [drift.summary, *changes], 1, 3)

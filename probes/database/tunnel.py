@@ -9,13 +9,12 @@ from __future__ import annotations
 import selectors
 import socket
 import threading
-from collections import defaultdict
+from collections import defaultdict, deque
 from datetime import timedelta
-from itertools import cycle
 
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.concurrency import map_concurrently
-from meshproof.kube.errors import ProbeError
+from meshproof.kube.errors import PodGone, ProbeError
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.kube.frames import DATA, END, OPEN, frame, pop_frames
 from meshproof.probes.runtime.agent_bundle import COMMAND, RELAY, agent_program
@@ -109,7 +108,7 @@ class _Tunnel(threading.Thread):
         self._clusters = clusters
         self._region = region
         self._absence = absence
-        self._pods = cycle(pods) if pods else None
+        self._pods = deque(pods)
         self._listeners: dict[TunnelTarget, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
         self._clients: dict[int, tuple[TunnelTarget, socket.socket]] = {}
@@ -233,14 +232,23 @@ class _Tunnel(threading.Thread):
         client.close()
 
     def _start_relay(self) -> None:
-        if self._pods is None:
-            raise ProbeError(self._absence)
-        pod = next(self._pods)
-        options = [f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
-        stream = self._clusters.cluster(self._region).start(pod.namespace, pod.name, [*COMMAND, *options])
+        stream = self._exec_in_next_pod()
         stream.write(agent_program(RELAY), deadline_in(TIMEOUT))
         self._stream = stream
         self._selector.register(stream, selectors.EVENT_READ, stream)
+
+    def _exec_in_next_pod(self) -> ExecStream:
+        """Take the region's pods in turn, and give up those that are gone."""
+        command = [*COMMAND, f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
+        while self._pods:
+            pod = self._pods[0]
+            self._pods.rotate(-1)
+            try:
+                return self._clusters.cluster(self._region).start(pod.namespace, pod.name, command)
+            except PodGone as error:
+                self._pods.remove(pod)
+                self._absence = str(error)
+        raise ProbeError(self._absence)
 
     def _reset(self, error: str) -> None:
         """Close the relay and all its connections. The next connection starts a new relay."""

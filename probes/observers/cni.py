@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TypeVar
 
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import (
     Addressing,
     CloudNetworks,
@@ -59,7 +60,7 @@ def _by_cni(clusters: Clusters, *observers: Callable[[Clusters, ProbeSet], F]) -
     return observers[(Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH, Cni.NATIVE).index(clusters.fleet.plan.cni)]
 
 
-@observer("networks", phase=Phase.IMMEDIATE, needs=())
+@observer("networks", phase=Phase.IMMEDIATE, needs=(), depends_on=Dependency.NETWORK)
 def observe_networks(clusters: Clusters, _probe_set: ProbeSet) -> CloudNetworks:
     """Read the VPCs, route tables and security groups from the provider."""
     return clusters.networks()
@@ -90,7 +91,7 @@ def _configuration_rules(scope: RbacScope) -> Iterator[RbacRule]:
     yield from corefile_rules(scope)
 
 
-@observer("configuration", needs=(), rbac=_configuration_rules)
+@observer("configuration", needs=(), rbac=_configuration_rules, depends_on=Dependency.NETWORK)
 def observe_configuration(clusters: Clusters, probe_set: ProbeSet) -> MeshConfiguration:
     """Read each cluster's identity in the mesh, its peers and its DNS forwarding."""
     return _by_cni(clusters, calico_configuration, cilium_configuration, native.observe_configuration)(

@@ -14,6 +14,7 @@ from meshproof.analysis.policy.conformance.observed import intent_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
+from meshproof.model.changes import Dependency
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeOutcome
 from meshproof.model.facts.flows import FlowAttempt, Flows, NodeRoute
@@ -36,6 +37,7 @@ from meshproof.probes.runtime.workloads import (
     PODS_PER_ROLE,
     client_role,
     flow_sources,
+    lasting_pods,
     look_alike_namespace,
     running_pods,
 )
@@ -58,7 +60,7 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
         yield from probe_rules(namespace) + selector_rules(namespace)
 
 
-@observer("flows", needs=["probe-pods", "flows"], rbac=_rules)
+@observer("flows", needs=["probe-pods", "flows"], rbac=_rules, depends_on=Dependency.WORKLOADS)
 def observe_flows(clusters: Clusters, probe_set: ProbeSet) -> Flows:
     """Probe every declared flow. New pods get `budgets.pod_ready` to become known to the policy engines."""
     return FlowProber(clusters, lambda _nodes: probe_set).run(clusters.fleet.plan.budgets.pod_ready)
@@ -119,7 +121,7 @@ class FlowProber:
             role = self._plan.source_role(flow)
             for region in self._plan.source_regions(flow):
                 try:
-                    running = self._running(region, role) if role else []
+                    running = self._sources(region, role) if role else []
                     sample = _sample(running, PODS_PER_ROLE)
                     real[flow, region] = [_member(region, pod, role.name) for pod in sample if role]
                     counts[flow, region] = len(running)
@@ -340,7 +342,14 @@ class FlowProber:
         return items
 
     def _running(self, region: str, role: PolicyRole) -> list[KubeObject]:
-        return running_pods(self._list(region, "pods"), role, host_network=True)
+        running = running_pods(self._list(region, "pods"), role, host_network=True)
+        return lasting_pods(running, role, self._clusters) or running
+
+    def _sources(self, region: str, role: PolicyRole) -> list[KubeObject]:
+        """Without a lasting pod, a look-alike sends the flow, if it can have the role's namespace."""
+        running = self._running(region, role)
+        has_look_alike = role.name == CLIENT or not role.namespaces
+        return lasting_pods(running, role, self._clusters) if has_look_alike else running
 
     def _describe(self, pod: ProbePod, probes: ProbeSet) -> Participant:
         assert pod.address is not None

@@ -64,7 +64,9 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
-    """Return the label that excludes a node, or "autoscaling" if it got no probe pod while joining or leaving."""
+    """Return why a node is not verified: a label, lack of room, or "autoscaling" if it is joining or leaving."""
+    if (region.name, node["metadata"]["name"]) in probe_set.full_nodes:
+        return "no room for a probe pod"
     if (label := excluding_label(node, region.exclude_nodes)) or not region.max_node_count:
         return label
     if any((pod.region, pod.node) == (region.name, node["metadata"]["name"]) for pod in probe_set.pods):

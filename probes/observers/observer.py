@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_type_hints
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.catalogue import CatalogueError, enum_member
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import FactFamily, Gap
 from meshproof.model.fleet import Capability
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
@@ -61,6 +62,7 @@ class Family:
     needs_database: bool
     needs: frozenset[Capability]
     rbac: Callable[[RbacScope], Iterable[RbacRule]]
+    depends_on: Dependency
 
 
 _declared: dict[str, Family] = {}
@@ -76,6 +78,7 @@ def observer(
     needs_database: bool = False,
     needs: Iterable[str] = ("probe-pods",),
     rbac: Sequence[RbacRule] | Callable[[RbacScope], Iterable[RbacRule]] = (),
+    depends_on: Dependency = Dependency.SERVICES,
 ) -> Callable[[ObserverT], ObserverT]:
     """Declare the function that gathers a fact family, in probes/observers/ or in a suite's observers.py.
 
@@ -91,6 +94,7 @@ def observer(
         needs: capabilities without which its checks are not tested and its rules are not granted. They set its tier:
             none for read-only, "probe-pods" for probes, "cni-agents" for node-access, and "secrets".
         rbac: its permissions beyond those for the probe pods, or a function that returns them for one cluster.
+        depends_on: if one of these objects changes meanwhile and a check fails, the function is called again.
 
     Raises:
         ValueError: the name is taken, a capability is unknown, the function has no return annotation, or its facts
@@ -111,7 +115,17 @@ def observer(
         except CatalogueError as error:
             raise ValueError(f"needs: {error}") from None
         rules = rbac if callable(rbac) else lambda _scope: rbac
-        _declared[name] = Family(function, kind, phase, tuple(after), cross_region, needs_database, capabilities, rules)
+        _declared[name] = Family(
+            observe=function,
+            kind=kind,
+            phase=phase,
+            after=tuple(after),
+            cross_region=cross_region,
+            needs_database=needs_database,
+            needs=capabilities,
+            rbac=rules,
+            depends_on=depends_on,
+        )
         return function
 
     return declare

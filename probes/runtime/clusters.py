@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import TypeVar
 
 from meshproof.analysis.scope import mesh_namespaces
@@ -40,15 +41,21 @@ class Clusters:
 
     Attributes:
         run_id: the run that owns the objects created through these clients.
+        created: when the clients were created; in the controller, at the start of the run.
         networks: fetches the cloud's VPC facts on demand.
         policies: returns the family `policies` if the run has gathered it already.
         port_scan_width: the extent of the port scan between database pods: "none", "sample" or "all".
         deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
+        known_to_respond: another process has reached the servers, so they are waited for from the first request on.
+        before_delete: see `Cluster`.
+        repetition: how often facts have been gathered again, because the clusters changed.
         cancelled: whether `cancel` was called.
     """
 
     port_scan_width = "sample"
     deadline = math.inf
+    known_to_respond = False
+    repetition = 0
     cancelled = False
 
     def __init__(
@@ -57,8 +64,10 @@ class Clusters:
         raise_open_file_limit()
         self.fleet = fleet
         self.run_id = run_id
+        self.created = datetime.now(UTC)
         self.networks = networks
         self.policies: Callable[[], Policies | None] = lambda: None
+        self.before_delete: Callable[[str], None] = lambda _path: None
         self._clients: dict[str, Cluster] = {}
         self._lock = threading.Lock()
 
@@ -85,6 +94,9 @@ class Clusters:
                 namespaces = {self.fleet.probe_namespace, *mesh_namespaces(self.fleet.plan, region)}
                 self._clients[region] = Cluster(handle, namespaces)
                 self._clients[region].policy.deadline = self.deadline
+                self._clients[region].before_delete = self.before_delete
+                if self.known_to_respond:
+                    self._clients[region].policy.mark_available()
             return self._clients[region]
 
     def each(

@@ -6,17 +6,19 @@ exit when they expire, and the next run deletes them. Pods without the ownership
 
 import hashlib
 import re
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from http import HTTPStatus
 from ipaddress import IPv4Address, IPv6Address
+from itertools import chain
 from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.errors import ApiError, NodeFull, ProbeError, suppress_status
 from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
@@ -46,6 +48,9 @@ T = TypeVar("T")
 
 EXPIRES = "meshproof/expires"
 CONTAINER = "probe"
+PROBE_ROLES = ("pod", "host")
+"""The values of the label `ROLE` that distinguish probe pods from test pods."""
+
 POD_READY_TIMEOUT = timedelta(seconds=90)
 SERVICE_ACCOUNT_TIMEOUT = timedelta(seconds=10)
 GRACE_SECONDS = 1
@@ -97,60 +102,78 @@ def create_probe_pods(
     planned: list[ProbePod] = []
     created_namespaces = []
     for region, prepared in clusters.observe_regions(
-        lambda cluster: _prepare(clusters.fleet, cluster), gaps, "probe pods"
+        lambda cluster: prepare_cluster(clusters.fleet, cluster), gaps, "probe pods"
     ).items():
         if prepared.namespace_created:
             created_namespaces.append(region)
-        gaps += (
-            Gap(region, f"probe pods on node {node}", "the node is not Ready", node=node) for node in prepared.unready
-        )
+        gaps += prepared.gaps
         for node in prepared.nodes:
             if only is None or (region, node) in only or ((region, "") in only and node == prepared.nodes[0]):
                 planned += pods_for(clusters.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
-    created = []
-    for pod, outcome in clusters.each(
-        planned,
-        lambda pod: pod.region,
-        lambda cluster, pod: create(cluster, pod, pod_manifest(clusters.fleet, pod, run, expires, ttl)),
-    ):
-        if isinstance(outcome, ProbeError):
-            gaps.append(Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", outcome, node=pod.node))
-        else:
-            created.append(pod)
     probe_set = ProbeSet(
-        run, clusters.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl
+        run, clusters.fleet.probe_namespace, expires, tuple(planned), tuple(created_namespaces), tuple(gaps), ttl
     )
-    if not created and only is None:
+    probe_set = create_pods(clusters, probe_set, ttl)
+    if not probe_set.pods and only is None:
         with ignore_errors("deleting the probe pods", ProbeError):
             remove(clusters, probe_set)
-        raise ProbeError("no probe pod could be created anywhere: " + (gaps[0].error if gaps else "there is no node"))
+        reason = probe_set.gaps[0].error if probe_set.gaps else "there is no node"
+        raise ProbeError(f"no probe pod could be created anywhere: {reason}")
     return probe_set
 
 
+def create_pods(clusters: Clusters, probe_set: ProbeSet, ttl: timedelta) -> ProbeSet:
+    """Create those pods of a set that are not ready. One that is refused becomes a gap."""
+
+    def create_pod(cluster: Cluster, pod: ProbePod) -> None:
+        if not pod.ready:
+            create(cluster, pod, pod_manifest(clusters.fleet, pod, probe_set.run, probe_set.expires, ttl))
+
+    errors = clusters.each(probe_set.pods, lambda pod: pod.region, create_pod)
+    created = tuple(pod for pod, error in errors if error is None)
+    gaps = tuple(_pod_gap(pod, error) for pod, error in errors if error)
+    return replace(probe_set, pods=created, gaps=probe_set.gaps + gaps)
+
+
 def wait_ready(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
-    """Wait for the pods to run and start their listeners. A set that is already ready is returned unchanged.
+    """Like `start_pods`. A set that is already ready is returned unchanged.
 
     Raises:
         ProbeError: no pod became ready in time.
     """
     if all(pod.ready for pod in probe_set.pods):
         return probe_set
-    ready: list[ProbePod] = []
-    gaps = list(probe_set.gaps)
-    for region, outcome in clusters.observe_regions(
-        lambda cluster: _start_region(cluster, probe_set, within), gaps, "probe pods"
-    ).items():
-        for pod, listening in outcome:
-            if isinstance(listening, ProbePod):
-                ready.append(listening)
-            else:
-                gaps.append(Gap.of(region, f"probe pod {pod.name} on node {pod.node}", listening, node=pod.node))
-    if not ready:
-        gap = gaps[-1] if gaps else Gap("", "probe pods", "none was created")
+    started = start_pods(clusters, probe_set, within)
+    if not started.pods:
+        gap = started.gaps[-1] if started.gaps else Gap("", "probe pods", "none was created")
         raise ProbeError(f"no probe pod became ready (timeout {within.total_seconds():g} s): {gap.error}", gap.reason)
-    order = {pod.identity: index for index, pod in enumerate(probe_set.pods)}
-    ready.sort(key=lambda pod: order[pod.identity])
-    return replace(probe_set, pods=tuple(ready), gaps=tuple(gaps))
+    return started
+
+
+def start_pods(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
+    """Wait for the pods that are not ready to run, and start their listeners. One that fails becomes a gap.
+
+    A node that has no room for its pods is added to `full_nodes` instead, if another node can represent its region.
+    """
+    gaps = list(probe_set.gaps)
+    ready = {pod.identity: pod for pod in probe_set.pods if pod.ready}
+    failed: dict[ProbePod, ProbeError] = {}
+    outcomes = clusters.observe_regions(lambda cluster: _start_region(cluster, probe_set, within), gaps, "probe pods")
+    for pod, outcome in chain.from_iterable(outcomes.values()):
+        if isinstance(outcome, ProbePod):
+            ready[pod.identity] = outcome
+        else:
+            failed[pod] = outcome
+    full = {pod.node_key for pod, error in failed.items() if isinstance(error, NodeFull)}
+    represented = {pod.region for pod in ready.values() if pod.node_key not in full}
+    full = {(region, node) for region, node in full if region in represented}
+    gaps += (_pod_gap(pod, error) for pod, error in failed.items() if pod.node_key not in full)
+    pods = tuple(ready[pod.identity] for pod in probe_set.pods if pod.identity in ready and pod.node_key not in full)
+    return replace(probe_set, pods=pods, gaps=tuple(gaps), full_nodes=(*probe_set.full_nodes, *sorted(full)))
+
+
+def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
+    return Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", error, node=pod.node)
 
 
 def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
@@ -320,14 +343,17 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
 
 
 @dataclass(frozen=True)
-class _PreparedCluster:
+class PreparedCluster:
+    """The nodes that get probe pods, a gap for each that is not Ready, and the result of `nodes_to_enter`."""
+
     nodes: tuple[str, ...]
-    unready: tuple[str, ...]
+    gaps: tuple[Gap, ...]
     namespace_created: bool
     to_enter: set[str]
 
 
-def _prepare(fleet: Fleet, cluster: Cluster) -> _PreparedCluster:
+def prepare_cluster(fleet: Fleet, cluster: Cluster) -> PreparedCluster:
+    """Select the nodes, and create the probe namespace if necessary. Raises ProbeError."""
     nodes: list[str] = []
     unready: list[str] = []
     region = fleet.plan.region(cluster.region)
@@ -336,7 +362,10 @@ def _prepare(fleet: Fleet, cluster: Cluster) -> _PreparedCluster:
             continue
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
     to_enter = nodes_to_enter(fleet, cluster)
-    return _PreparedCluster(tuple(sorted(nodes)), tuple(sorted(unready)), ensure_namespace(fleet, cluster), to_enter)
+    gaps = (
+        Gap(region.name, f"probe pods on node {name}", "the node is not Ready", node=name) for name in sorted(unready)
+    )
+    return PreparedCluster(tuple(sorted(nodes)), tuple(gaps), ensure_namespace(fleet, cluster), to_enter)
 
 
 def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, may_enter: bool) -> Iterable[ProbePod]:
@@ -385,7 +414,7 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
 def _start_region(
     cluster: Cluster, probe_set: ProbeSet, within: timedelta
 ) -> list[tuple[ProbePod, ProbePod | ProbeError]]:
-    pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
+    pods = [pod for pod in probe_set.pods if pod.region == cluster.region and not pod.ready]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
     start = partial(_start_listeners, ttl=ttl)
     return [
@@ -416,7 +445,7 @@ def start_when_ready(
     starting: list[tuple[ProbePod, Future[T]]] = []
     selector = f"{OWNED}=true,{RUN}={run}"
     pool = region_pool()
-    for kind, resource in cluster.watch(_pods_path(pods[0].namespace), within=within, labelSelector=selector):
+    for kind, resource in _watch_pods(cluster, pods[0].namespace, selector, within):
         name = resource["metadata"]["name"]
         if name in waiting:
             state = (
@@ -434,7 +463,7 @@ def start_when_ready(
             break
     pool.shutdown()
     outcomes: list[tuple[ProbePod, T | ProbeError]] = [
-        (pod, ProbeError(states[name].text)) for name, pod in waiting.items()
+        (pod, states[name].error(states[name].text)) for name, pod in waiting.items()
     ]
     for pod, future in starting:
         try:
@@ -442,6 +471,15 @@ def start_when_ready(
         except ProbeError as error:
             outcomes.append((pod, error))
     return outcomes
+
+
+def _watch_pods(cluster: Cluster, namespace: str, selector: str, within: timedelta) -> Iterator[tuple[str, KubeObject]]:
+    """An API server that has restarted cannot continue a watch, so the pods are then listed once more."""
+    watch = partial(cluster.watch, _pods_path(namespace), within=within, labelSelector=selector)
+    with suppress_status(HTTPStatus.GONE):
+        yield from watch()
+        return
+    yield from watch()
 
 
 def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> ProbePod:
@@ -468,6 +506,7 @@ class PodState:
     address: IPv4Address | None = None
     waiting: tuple[str, ...] = ()
     """The kubelet's `reason` for each container that waits."""
+    error: type[ProbeError] = ProbeError
 
 
 def pod_state(resource: KubeObject) -> PodState:
@@ -495,6 +534,7 @@ def pod_state(resource: KubeObject) -> PodState:
         reason = "; ".join(reasons) or status.get("message") or status.get("reason") or "no reason given"
         if status.get("reason", "").startswith("OutOf"):  # the kubelet's admission: OutOfcpu, OutOfpods, ...
             reason = f"{status.get('message')}; reduce probes.resources, or set regions[].exclude_nodes"
+            return PodState(f"the pod terminated ({phase}): {reason}", final=True, error=NodeFull)
         return PodState(f"the pod terminated ({phase}): {reason}", final=True)
     waiting = tuple((each.get("state") or {}).get("waiting", {}).get("reason", "") for each in containers)
     return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""), waiting=waiting)
@@ -504,6 +544,11 @@ def is_ready(resource: KubeObject) -> bool:
     """Return whether a Pod or Node is Ready."""
     conditions = resource.get("status", {}).get("conditions") or ()
     return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
+
+
+def restart_count(pod: KubeObject) -> int:
+    """Return how often the pod's containers have restarted."""
+    return sum(each.get("restartCount", 0) for each in pod.get("status", {}).get("containerStatuses") or ())
 
 
 def ipv4_of(pod: KubeObject) -> IPv4Address | None:

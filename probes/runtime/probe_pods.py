@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address
 
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import IpAddress
 from meshproof.model.errors import ObservationError
 from meshproof.model.facts import Gap, ProbeEndpoint
+from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan
 
 POD_TTL = timedelta(hours=1)
@@ -50,6 +51,11 @@ class ProbePod:
         return ProbePod(
             self.region, self.node, self.namespace, self.name, False, address, ipv6_address=ipv6_address, workload=name
         )
+
+    @property
+    def node_key(self) -> NodeKey:
+        """The region and name of its node."""
+        return self.region, self.node
 
     @property
     def enters(self) -> str | None:
@@ -118,6 +124,9 @@ class ProbeSet:
         created_namespaces: regions whose probe namespace was created by a run, and is deleted by the last one.
         gaps: nodes that have no probe, and why.
         ttl: the pods' lifetime.
+        full_nodes: nodes that have no room for probe pods. They are excluded from the run, and are not in `gaps`.
+        generation: increases when the probes that last through the run have to start again.
+        checked: when lost pods were last replaced.
     """
 
     run: str
@@ -127,6 +136,9 @@ class ProbeSet:
     created_namespaces: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
     ttl: timedelta = POD_TTL
+    full_nodes: tuple[NodeKey, ...] = ()
+    generation: int = 0
+    checked: datetime | None = None
 
     def on_pods(self) -> tuple[ProbePod, ...]:
         """Return the probes in the pod network."""

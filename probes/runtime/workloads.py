@@ -1,41 +1,68 @@
 """Find the real pods of the policy roles, and the namespace in which probe pods act as database clients."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
+from datetime import datetime
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import list_database_pods
+from meshproof.kube.database import STATEFUL_SET, controller_of, list_database_pods
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Plan, PolicyPlan, PolicyRole
+from meshproof.probes.runtime.clusters import Clusters
 
 PODS_PER_ROLE = 2
 """How many pods per region represent a role other than the database."""
 
 
 def running_pods(pods: Iterable[KubeObject], role: PolicyRole, *, host_network: bool = False) -> list[KubeObject]:
-    """Return the user's running pods that have a role: those in the pod network or, with `host_network`, all."""
-    return [
+    """Return the user's running pods that have a role: those in the pod network or, with `host_network`, all.
+
+    The oldest come first, because they are the least likely to disappear while they are probed.
+    """
+    running = [
         pod
         for pod in pods
         if pod.get("status", {}).get("phase") == "Running"
         and not (pod["metadata"].get("deletionTimestamp") or (pod["spec"].get("hostNetwork") and not host_network))
         and OWNED not in (pod["metadata"].get("labels") or {})
-        and _has_role(pod, role)
+        and has_role(pod, role)
     ]
+    if role.name == DATABASE:
+        return running
+    return sorted(running, key=lambda pod: pod["metadata"].get("creationTimestamp") or "")
 
 
-def role_pods(pods: Iterable[KubeObject], policy: PolicyPlan, role: PolicyRole) -> list[KubeObject]:
+def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Clusters) -> list[KubeObject]:
+    """Leave out the pods of a role that may not last through an observation that is being repeated.
+
+    Those are the pods that were created during the run. A controller's successors are tried in the first repetition.
+    """
+    if not clusters.repetition or role.name == DATABASE:
+        return list(pods)
+
+    def lasts(pod: KubeObject) -> bool:
+        if clusters.repetition == 1 and controller_of(pod)[0] in ("ReplicaSet", "DaemonSet", STATEFUL_SET):
+            return True
+        return datetime.fromisoformat(pod["metadata"]["creationTimestamp"]) < clusters.created
+
+    return list(filter(lasts, pods))
+
+
+def role_pods(
+    pods: Iterable[KubeObject], policy: PolicyPlan, role: PolicyRole, preferred_nodes: Container[str] = ()
+) -> list[KubeObject]:
     """Return the running pods that represent a role: every database pod, and a few of the others.
 
     A pod with several roles represents none but the database, because the flows of each are undeclared for the others.
     """
-    running = running_pods(pods, role)
+    running = sorted(running_pods(pods, role), key=lambda pod: pod["spec"].get("nodeName") not in preferred_nodes)
     if role.name == DATABASE:
         return running
-    return [pod for pod in running if sum(_has_role(pod, each) for each in policy.roles) == 1][:PODS_PER_ROLE]
+    return [pod for pod in running if sum(has_role(pod, each) for each in policy.roles) == 1][:PODS_PER_ROLE]
 
 
-def _has_role(pod: KubeObject, role: PolicyRole) -> bool:
+def has_role(pod: KubeObject, role: PolicyRole) -> bool:
+    """Return whether a Pod meets the conditions of a role."""
     metadata = pod["metadata"]
     return role.matches(metadata.get("labels") or {}, metadata["namespace"], pod["spec"].get("serviceAccountName", ""))
 

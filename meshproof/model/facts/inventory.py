@@ -32,7 +32,7 @@ class Node:
 
 @dataclass(frozen=True)
 class ExcludedNode:
-    """A node that is not verified. `reason` is the label that excludes it, or "autoscaling"."""
+    """A node that is not verified. `reason` is the label that excludes it, "autoscaling", or lack of room."""
 
     node: Node
     reason: str

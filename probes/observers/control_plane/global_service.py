@@ -90,7 +90,7 @@ def create_global_service(
         backend_runs: by region, the run label of pods to select instead of the probe set.
     """
     runs = backend_runs or {}
-    name = pod_name(next(iter(runs.values()), probe_set.run), "global", "service")
+    name = pod_name(next(iter(runs.values()), probe_set.run), "global", f"service{clusters.repetition or ''}")
 
     def create(cluster: Cluster, pod: ProbePod) -> Sequence[KubeObject]:
         port = {"name": "tcp", "protocol": "TCP", "port": TCP_PORT, "targetPort": TCP_PORT}

@@ -24,6 +24,7 @@ from typing import TypeAlias, TypeVar
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model.changes import Dependency
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Capture,
@@ -121,7 +122,8 @@ class Injection:
     number: int
 
 
-@observer("encapsulation", after=["loss"], cross_region=True)  # its UDP echoes would fill the capture buffers
+# Its UDP echoes would fill the capture buffers.
+@observer("encapsulation", after=["loss"], cross_region=True, depends_on=Dependency.NETWORK)
 def observe_encapsulation(clusters: Clusters, probe_set: ProbeSet) -> EncapsulationFacts:
     """Capture marked probes and send crafted packets, as far as capabilities allow. Probe errors become gaps."""
     if clusters.fleet.plan.encrypted:

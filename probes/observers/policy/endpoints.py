@@ -24,7 +24,7 @@ from meshproof.probes.runtime.agent_client import run_probe, start_port_listener
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
 from meshproof.probes.runtime.probe_pods import ProbeSet
-from meshproof.probes.runtime.workloads import role_pods, sending_roles
+from meshproof.probes.runtime.workloads import lasting_pods, role_pods, sending_roles
 
 SCAN_SUFFIX = "sweep"
 """Appended to the pod name to form the agent's name for the listeners of the port scan."""
@@ -65,7 +65,7 @@ def discover_endpoints(clusters: Clusters, probe_set: ProbeSet, pod_set: PolicyP
     gaps: list[Gap] = []
     ipv6: list[str] = []
     for region, result in clusters.observe_regions(
-        partial(_in_cluster, plan.policy, probe_set), gaps, "workload pods and API server", ("trials",)
+        partial(_in_cluster, clusters, plan.policy, probe_set), gaps, "workload pods and API server", ("trials",)
     ).items():
         members, has_ipv6 = result
         endpoints += members
@@ -90,15 +90,16 @@ def discover_endpoints(clusters: Clusters, probe_set: ProbeSet, pod_set: PolicyP
     return Endpoints(tuple(endpoints), tuple(gaps), families)
 
 
-def _in_cluster(policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster) -> tuple[list[FlowEndpoint], bool]:
+def _in_cluster(
+    clusters: Clusters, policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster
+) -> tuple[list[FlowEndpoint], bool]:
     """Return the real pods and the API server, and whether any pod has an IPv6 address. Raises ApiError."""
     pods, endpoints = cluster.items("/api/v1/pods"), []
     sources = sending_roles(policy)
     # The pods of a role may have been replaced since the probe pods were created.
     enterable = {pod.node for pod in probe_set.pods if pod.may_enter and pod.region == cluster.region}
-    pods.sort(key=lambda pod: pod["spec"].get("nodeName") not in enterable)
     for role in policy.roles:
-        for pod in role_pods(pods, policy, role):
+        for pod in role_pods(lasting_pods(pods, role, clusters), policy, role, preferred_nodes=enterable):
             name, node, namespace = pod["metadata"]["name"], pod["spec"]["nodeName"], pod["metadata"]["namespace"]
             if address := ipv4_of(pod):
                 member = Participant(cluster.region, PeerKind.MEMBER, name, address, role.name, node, namespace)

@@ -13,6 +13,7 @@ from functools import partial
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
@@ -43,7 +44,7 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
         yield RbacRule("create", "", "services", namespace, "to test whether a NodePort bypasses policy", optional=True)
 
 
-@observer("enforcement", cross_region=True, rbac=_rules)
+@observer("enforcement", cross_region=True, rbac=_rules, depends_on=Dependency.WORKLOADS)
 def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
     plan, policy = clusters.fleet.plan, clusters.fleet.plan.policy

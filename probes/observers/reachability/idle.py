@@ -6,6 +6,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from meshproof.analysis.reachability.performance import plan_pairs
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, HeartbeatSample, IdleConnections, IdleSample, NodePair
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
 from meshproof.probes.observers.observer import Phase, node_results, observer
@@ -43,7 +44,7 @@ def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
     return min((0.0 if "error" in state else ops.hold_idle.result(state)["age"] for _, (state,) in held), default=0.0)
 
 
-@observer("idle", phase=Phase.LAST, after=["performance"])
+@observer("idle", phase=Phase.LAST, after=["performance"], depends_on=Dependency.NETWORK)
 def observe_idle(clusters: Clusters, probe_set: ProbeSet) -> IdleConnections:
     """Wait until the connections have been idle for the plan's `soak`, then send data on them."""
     if soak := clusters.fleet.plan.soak:
@@ -71,7 +72,7 @@ def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
     planned = plan_pairs((node for nodes in regions for node in nodes[:count]), peers=1)
 
     def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
-        name = f"{source.name}-beat"
+        name = f"{source.name}-beat-{prober.generation}"
         if check:
             return [ops.check_heartbeat(name=name)]
         start = ops.heartbeat(
@@ -89,7 +90,7 @@ def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
 
 def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:
     def operations(source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
-        name, targets = f"{source.name}-idle", [prober.target(pair, "sink") for pair in pairs]
+        name, targets = f"{source.name}-idle-{prober.generation}", [prober.target(pair, "sink") for pair in pairs]
         hold = ops.hold_idle(name=name, targets=targets, timeout=TIMEOUT_S, lifetime=POD_TTL.total_seconds())
         return [hold, ops.check_idle(name=name)] if check else [hold]
 
@@ -97,7 +98,7 @@ def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
     return prober.run("idle connections", planned + prober.between_hosts(planned), operations, AGENT_TIMEOUT)
 
 
-@observer("conntrack", phase=Phase.IMMEDIATE)
+@observer("conntrack", phase=Phase.IMMEDIATE, depends_on=Dependency.NETWORK)
 def observe_conntrack(clusters: Clusters, probe_set: ProbeSet) -> Conntrack:
     """Read the conntrack sysctls of every node through its host network probe pod."""
     read = ops.read(files=[f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SETTINGS])

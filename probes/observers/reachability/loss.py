@@ -4,6 +4,7 @@ from collections import Counter
 from datetime import timedelta
 from math import ceil
 
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
 from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.observer import Phase, observer
@@ -30,7 +31,7 @@ UDP_WINDOW = 18
 """Small enough for the default receive buffer of a listener that all its peers probe while it is not scheduled."""
 
 
-@observer("loss", phase=Phase.IMMEDIATE, cross_region=True)
+@observer("loss", phase=Phase.IMMEDIATE, cross_region=True, depends_on=Dependency.NETWORK)
 def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
     """Sample every planned pair, then take a larger sample where anything was lost. Both samples count."""
     prober = PairProber(clusters, probe_set)

@@ -9,6 +9,7 @@ from ipaddress import ip_address
 from meshproof.analysis.reachability.sampling import choose_pairs
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import AgentHealth, Gap, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
 from meshproof.model.sampling import (
     NodeSample,
@@ -31,7 +32,7 @@ POD_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP, ProbeProtocol.UDP)
 NODE_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP)
 
 
-@observer("reachability", phase=Phase.IMMEDIATE)
+@observer("reachability", phase=Phase.IMMEDIATE, depends_on=Dependency.NETWORK)
 def observe_reachability(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix:
     """Run the agent in all probe pods concurrently and return the connectivity matrix.
 

@@ -41,6 +41,7 @@ class PairProber:
         self._clusters = clusters
         pods = (*first_on_each_node(probe_set), *probe_set.on_hosts())
         self._pods = {((pod.region, pod.node), pod.on_host): pod for pod in pods}
+        self.generation = probe_set.generation
         self.gaps = list(probe_set.gaps)
 
     def nodes(self, *, on_host: bool = False) -> list[tuple[str, str]]:

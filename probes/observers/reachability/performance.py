@@ -7,6 +7,7 @@ from datetime import timedelta
 from statistics import median
 
 from meshproof.analysis.reachability.performance import delayed_pairs, throughput_limits
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import Gap, NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
@@ -52,7 +53,7 @@ Rtts = Mapping[NodePair, Sequence[int]]
 """Round-trip times in microseconds."""
 
 
-@observer("performance", phase=Phase.LAST, cross_region=True)
+@observer("performance", phase=Phase.LAST, cross_region=True, depends_on=Dependency.NETWORK)
 def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerformance:
     """Measure node pairs that cover every node, and compare a few of each region pair with the host network.
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiError, ApiUnreachable, DeadlineExceeded, ExecFailed
+from meshproof.kube.errors import ApiError, ApiNotListening, ApiUnreachable, DeadlineExceeded, ExecFailed
 from meshproof.kube.retries import ATTEMPTS, RequestPolicy
 from meshproof.model.verdict import GapReason
 from meshproof.probes.runtime.agent_client import run_agent
@@ -163,3 +163,32 @@ def test_throttled_request_is_not_waited_for_after_the_deadline_of_the_run():
 
 def test_excessive_retry_after_ends_the_request():
     assert attempts_until_given_up(RequestPolicy(), ApiError("east", "GET /", 429, "", retry_after=3600)) == 1
+
+
+def denial(resource):
+    message = (
+        f'{resource} is forbidden: User "u" cannot create resource "{resource}" in API group "" in the namespace "a"'
+    )
+    return 403, {"message": message}
+
+
+@pytest.mark.parametrize("send", [READS[0], *WRITES])
+def test_starting_server_that_forbids_everything_is_waited_for(api, cluster, send):
+    cluster.policy.mark_available()
+    api.responses[PODS] = [denial("pods")] * 7
+    api.responses[REVIEWS] = [denial("selfsubjectaccessreviews")] * 6 + [(201, {"status": {"allowed": True}})]
+    send(cluster)
+    assert cluster.policy.retries == 7
+
+
+@pytest.mark.parametrize("response", [denial("pods"), (403, {"message": 'pods "b" is forbidden: exceeded quota'})])
+def test_real_denial_is_not_retried(api, cluster, response):
+    api.responses = {PODS: [response], REVIEWS: [(201, {"status": {"allowed": False}})]}
+    with pytest.raises(ApiError) as raised:
+        cluster.create(PODS, {})
+    assert (raised.value.gap_reason, cluster.policy.retries) == (GapReason.FORBIDDEN, 0)
+
+
+def test_write_that_was_never_sent_is_retried():
+    attempt = Mock(side_effect=[ApiNotListening("east", "POST /", 0, "connection refused"), "created"])
+    assert RequestPolicy().call(attempt, read_only=False) == "created"

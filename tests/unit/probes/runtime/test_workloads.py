@@ -7,12 +7,14 @@ import pytest
 
 from meshproof.kube.errors import ProbeError
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.model.plan import CLIENT, DATABASE, PolicyRole
 from meshproof.probes import preflight
 from meshproof.probes.observers.policy.endpoints import _in_cluster
 from meshproof.probes.preflight import roles
 from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.workloads import lasting_pods, running_pods
 from tests.topologies import aws_calico
 
 PLAN = aws_calico("demo").plan
@@ -77,7 +79,9 @@ def real_pods(make_cluster, fleet, *pods):
     ]
     cluster = make_cluster(REGION, {"/api/v1/pods": items, "/api/v1/services": []})
     host = ProbePod(REGION, "n1", "meshproof", "host", on_host=True, may_enter=True)
-    endpoints, _ = _in_cluster(fleet.plan.policy, ProbeSet("run", "meshproof", "", (host,)), cluster)
+    endpoints, _ = _in_cluster(
+        Clusters(fleet, "run"), fleet.plan.policy, ProbeSet("run", "meshproof", "", (host,)), cluster
+    )
     return {(each.participant.role, each.participant.name, bool(each.pod)) for each in endpoints}
 
 
@@ -90,3 +94,23 @@ def test_database_pod_does_not_represent_the_role_of_its_namespace(make_cluster)
 def test_clients_that_can_be_entered_are_preferred(make_cluster):
     pods = ((f"web-{node}", node, PLAN.policy.role(CLIENT).labels) for node in ("n3", "n2", "n1"))
     assert (CLIENT, "web-n1", True) in real_pods(make_cluster, fleet_with(), *pods)
+
+
+@pytest.mark.parametrize(
+    ("repetition", "expected"), [(0, ["old", "bare", "successor"]), (1, ["old", "successor"]), (2, ["old"])]
+)
+def test_repetitions_give_up_clients_that_come_and_go(repetition, expected):
+    def client(name, year, *owners):
+        metadata = {
+            "name": name,
+            "namespace": "a",
+            "creationTimestamp": f"{year}-01-01T00:00:00Z",
+            "ownerReferences": owners,
+        }
+        return {"metadata": metadata, "spec": {}, "status": {"phase": "Running"}}
+
+    clusters = Clusters(fleet_with(), "run")
+    clusters.repetition = repetition
+    owner = {"kind": "ReplicaSet", "name": "web", "controller": True}
+    running = running_pods([client("bare", 2998), client("successor", 2999, owner), client("old", 2020)], PolicyRole())
+    assert [pod["metadata"]["name"] for pod in lasting_pods(running, PolicyRole(), clusters)] == expected

@@ -1,0 +1,157 @@
+"""Decide which updates of pods and nodes are changes that a run has to allow for. Pure.
+
+A pod that merely stops being Ready has not changed in this sense, nor has one in a crash loop: those are faults.
+Source: "Pod Lifecycle" and "Node Status" in the Kubernetes manual.
+"""
+
+from datetime import datetime, timedelta
+from enum import Enum
+
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.database import STATEFUL_SET, STATELESS_CONTROLLERS, controller_of, is_member
+from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
+from meshproof.kube.pods import pull_failure
+from meshproof.model.changes import Dependency
+from meshproof.model.flows import FlowEnd
+from meshproof.model.plan import Plan
+from meshproof.probes.runtime.deploy import PROBE_ROLES, is_ready, restart_count
+from meshproof.probes.runtime.permissions import CALICO_NAMESPACES, TIGERA_OPERATOR, planned_cni_namespace
+from meshproof.probes.runtime.workloads import has_role
+
+PROGRESS_DEADLINE = timedelta(seconds=90)
+"""A pod, node or API server that is not ready after this time is stuck, and is evaluated as it is."""
+
+CRASH_LOOP_RESET = timedelta(minutes=10)
+"""The kubelet forgets the earlier crashes of a container that has run for this long."""
+
+_SYSTEM_NAMESPACES = {"kube-system", "calico-apiserver", TIGERA_OPERATOR[0], *CALICO_NAMESPACES}
+_NETWORK_PODS = ("calico-", "tigera-", "cilium", "clustermesh-", "konnectivity-", "svclb-")
+"""The name prefixes of the network's components that may run without hostNetwork."""
+
+
+class Event(str, Enum):
+    """What happened to an object. The value completes a sentence about it."""
+
+    CREATED = "was created"
+    DELETED = "was deleted"
+    TERMINATED = "terminated"
+    RESTARTED = "restarted"
+    NOT_READY = "was not Ready"
+    READY = "became Ready"
+    DISCONNECTED = "was disconnected"
+
+
+def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Dependency | None:
+    """Classify a pod. Return None for those of other teams and of other runs than that with the label `run`."""
+    metadata = pod["metadata"]
+    labels = metadata.get("labels") or {}
+    if OWNED in labels:
+        if labels.get(RUN) == run:
+            return Dependency.NETWORK if labels.get(ROLE) in PROBE_ROLES else Dependency.WORKLOADS
+        return Dependency.WORKLOADS if labels.get(RUN, "").startswith(churn_prefix(run)) else None
+    if controller_of(pod)[0] != "Job":
+        if metadata["namespace"] == plan.dns.namespace and "dns" in metadata["name"]:
+            return Dependency.SERVICES
+        if _is_network_component(pod, plan):
+            return Dependency.NETWORK
+        if _is_database(pod, plan, region):
+            return Dependency.SERVICES
+    return Dependency.WORKLOADS if _is_declared(pod, plan) else None
+
+
+def _is_network_component(pod: KubeObject, plan: Plan) -> bool:
+    if pod["metadata"]["namespace"] not in {*_SYSTEM_NAMESPACES, planned_cni_namespace(plan)}:
+        return False
+    return bool(pod["spec"].get("hostNetwork") or pod["metadata"]["name"].startswith(_NETWORK_PODS))
+
+
+def _is_database(pod: KubeObject, plan: Plan, region: str) -> bool:
+    if plan.database is None or pod["metadata"]["namespace"] != plan.database.namespace(region):
+        return False
+    has_operator = controller_of(pod)[0] not in ("", STATEFUL_SET, *STATELESS_CONTROLLERS)
+    return has_operator or is_member(pod, plan.database, region)
+
+
+def _is_declared(pod: KubeObject, plan: Plan) -> bool:
+    roles = plan.policy.roles if plan.policy else ()
+    if any(has_role(pod, role) for role in roles if not role.external):
+        return True
+    ends = (FlowEnd.parse(end) for flow in plan.flows for end in (flow.source, flow.target))
+    return pod["metadata"]["namespace"] in map(_namespace_of, ends)
+
+
+def _namespace_of(end: FlowEnd) -> str:
+    """A host may be the name of a Service: NAME.NAMESPACE, optionally followed by .svc and the cluster domain."""
+    return end.namespace or end.service.partition("/")[0] or end.host.partition(".svc")[0].rpartition(".")[2]
+
+
+def pod_event(before: KubeObject | None, after: KubeObject | None) -> Event | None:
+    """Return the change that begins with an update of a pod, if any. None stands for a pod that does not exist."""
+    if before and (is_terminating(before) or has_terminated(before)):
+        return None
+    if after is None or is_terminating(after):
+        return Event.DELETED
+    if has_terminated(after):
+        return Event.TERMINATED if before and before["status"].get("phase") == "Running" else None
+    if before is None:
+        return Event.CREATED
+    if restart_count(after) > restart_count(before) and not is_failing(after):
+        return Event.RESTARTED
+    return None
+
+
+def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | None:
+    """Like `pod_event`, for a node."""
+    if after is None:
+        return Event.DELETED
+    if before is None:
+        return Event.CREATED
+    if is_ready(before) == is_ready(after):
+        return None
+    return Event.READY if is_ready(after) else Event.NOT_READY
+
+
+def event_in_progress(item: KubeObject, *, is_node: bool) -> tuple[Event, datetime] | None:
+    """Return the unfinished change of a pod or node that is seen for the first time, and when it counts as stuck."""
+    if is_complete(item) or is_failing(item):
+        return None
+    event = Event.NOT_READY if is_node else Event.CREATED
+    since = item["metadata"].get("creationTimestamp")
+    if is_terminating(item):
+        event = Event.DELETED
+        since = item["metadata"]["deletionTimestamp"]  # the end of the grace period
+    elif is_node:
+        conditions = item.get("status", {}).get("conditions") or ()
+        since = next((each.get("lastTransitionTime") for each in conditions if each["type"] == "Ready"), since)
+    return (event, datetime.fromisoformat(since) + PROGRESS_DEADLINE) if since else None
+
+
+def is_complete(item: KubeObject | None) -> bool:
+    """Return whether a pod or node has reached the state in which a change ends: Ready, or gone."""
+    return item is None or has_terminated(item) or (is_ready(item) and not is_terminating(item))
+
+
+def is_failing(pod: KubeObject) -> bool:
+    """Return whether waiting for a pod to start is futile: it is in a crash loop, or its image cannot be pulled."""
+    status = pod.get("status", {})
+    containers = (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ()))
+    return not is_terminating(pod) and (bool(pull_failure(pod)) or any(map(_is_in_crash_loop, containers)))
+
+
+def _is_in_crash_loop(container: KubeObject) -> bool:
+    if container.get("restartCount", 0) < 2:  # a component may exit once while the API server is away
+        return False
+    last = (container.get("lastState") or {}).get("terminated") or {}
+    if not (last.get("startedAt") and last.get("finishedAt")):
+        return True
+    return datetime.fromisoformat(last["finishedAt"]) - datetime.fromisoformat(last["startedAt"]) < CRASH_LOOP_RESET
+
+
+def is_terminating(item: KubeObject) -> bool:
+    """Return whether the deletion of an object has begun."""
+    return bool(item["metadata"].get("deletionTimestamp"))
+
+
+def has_terminated(pod: KubeObject) -> bool:
+    """Return whether a pod's containers have ended for good."""
+    return pod.get("status", {}).get("phase") in ("Succeeded", "Failed")

@@ -1,0 +1,174 @@
+"""Follow the views of the clusters, and write the changes that can affect an observation to the run's change log."""
+
+import math
+import threading
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+from meshproof.gathering import lifecycle
+from meshproof.gathering.lifecycle import PROGRESS_DEADLINE, Event
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.labels import OWNED
+from meshproof.kube.nodes import excluding_label
+from meshproof.kube.view import NODES, PODS, ClusterView
+from meshproof.logs import ignore_errors
+from meshproof.model.changes import ClusterChange, Dependency
+from meshproof.model.plan import Plan
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.deploy import run_label
+from meshproof.storage.changes import ChangeLog
+
+POLL_INTERVAL = timedelta(milliseconds=250)
+"""A view that is current answers from memory."""
+
+RECONNECT_INTERVAL = timedelta(seconds=2)
+
+_API_SERVER = "the API server"
+
+
+class ChangeTracker:
+    """Turns the updates of one cluster's pods and nodes into `changes`. Not thread-safe. `kind` is PODS or NODES."""
+
+    def __init__(self, plan: Plan, region: str, run: str, log: ChangeLog) -> None:
+        self.changes: list[ClusterChange] = []
+        self._plan = plan
+        self._region = region
+        self._run = run
+        self._log = log
+        self._unfinished: dict[str, int] = {}  # the index in `changes`, by subject
+
+    def add_existing(self, kind: str, item: KubeObject, now: datetime) -> None:
+        """Note the change that an object is undergoing when the run begins."""
+        found = lifecycle.event_in_progress(item, is_node=kind == NODES)
+        if found is None or _is_own(item):
+            return
+        event, deadline = found
+        if deadline > now and (dependency := self._dependency(kind, item)):
+            self._begin(_subject(kind, item), event, dependency, now, deadline)
+
+    def update(self, kind: str, before: KubeObject | None, after: KubeObject | None, now: datetime) -> None:
+        """Note the change that an update begins or ends."""
+        item = after or before
+        assert item is not None
+        if (dependency := self._dependency(kind, item)) is None:
+            return
+        subject = _subject(kind, item)
+        event = lifecycle.node_event(before, after) if kind == NODES else lifecycle.pod_event(before, after)
+        if event and not self._is_intended(event, item):
+            grace = timedelta(seconds=item["metadata"].get("deletionGracePeriodSeconds", 0))
+            self._begin(subject, event, dependency, now, now + grace + PROGRESS_DEADLINE)
+        # No observer uses a terminating workload pod, and the run replaces its own pods without delay.
+        unused = _is_own(item) or (dependency is Dependency.WORKLOADS and lifecycle.is_terminating(item))
+        if unused or lifecycle.is_complete(after):
+            self._end(subject, now, completed=True)
+        elif lifecycle.is_failing(item):
+            self._end(subject, now, completed=False)
+
+    def set_connected(self, now: datetime, *, connected: bool) -> None:
+        """Note whether the watches work. They end when an API server restarts."""
+        if connected:
+            self._end(_API_SERVER, now, completed=True)
+        elif _API_SERVER not in self._unfinished:
+            self._begin(_API_SERVER, Event.DISCONNECTED, Dependency.NETWORK, now, now + PROGRESS_DEADLINE)
+
+    def _dependency(self, kind: str, item: KubeObject) -> Dependency | None:
+        if kind == PODS:
+            return lifecycle.dependency_of(item, self._plan, self._region, self._run)
+        return None if excluding_label(item, self._plan.region(self._region).exclude_nodes) else Dependency.NETWORK
+
+    def _is_intended(self, event: Event, item: KubeObject) -> bool:
+        if not _is_own(item):
+            return False
+        path = "/api/v1/namespaces/{namespace}/pods/{name}".format_map(item["metadata"])
+        return event is Event.CREATED or self._log.is_own_deletion(path)
+
+    def _begin(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
+        self._end(subject, now, completed=False)
+        self._unfinished[subject] = len(self.changes)
+        description = f"{subject} {event.value}"
+        self.changes.append(ClusterChange(self._region, description, dependency, now, deadline, completed=False))
+
+    def _end(self, subject: str, now: datetime, *, completed: bool) -> None:
+        if (index := self._unfinished.pop(subject, None)) is not None:
+            self.changes[index] = replace(self.changes[index], end=now, completed=completed)
+
+
+def _subject(kind: str, item: KubeObject) -> str:
+    return ("node {name}" if kind == NODES else "pod {namespace}/{name}").format_map(item["metadata"])
+
+
+def _is_own(item: KubeObject) -> bool:
+    return OWNED in (item["metadata"].get("labels") or {})
+
+
+class ChangeMonitor:
+    """Keeps the change log current, with one thread per cluster, until it is stopped or the log is closed."""
+
+    def __init__(self, clusters: Clusters, log: ChangeLog) -> None:
+        self._clusters = clusters
+        self._log = log
+        self._stopped = threading.Event()
+        self._lock = threading.Lock()  # for the fields below
+        self._trackers: dict[ClusterView, ChangeTracker] = {}
+        self._read_until: dict[tuple[ClusterView, str], float] = {}
+        self._written: tuple[ClusterChange, ...] = ()
+
+    def start(self) -> None:
+        """Start following the clusters."""
+        for region in self._clusters.regions:
+            threading.Thread(target=self._follow, args=(region,), name=f"changes-{region}", daemon=True).start()
+
+    def stop(self) -> None:
+        """Write nothing more."""
+        with self._lock:
+            self._stopped.set()
+
+    def flush(self) -> None:
+        """Write what the views have seen so far, without waiting for a server. Raises OSError."""
+        with self._lock:
+            if not self._running:
+                return
+            changes: list[ClusterChange] = []
+            for view, tracker in self._trackers.items():
+                self._read_updates(view, tracker)
+                changes += tracker.changes
+            current = tuple(sorted(changes, key=lambda change: change.start))
+            if current != self._written:
+                self._log.set_changes(current)
+                self._written = current
+
+    @property
+    def _running(self) -> bool:
+        return not (self._stopped.is_set() or self._log.closed)
+
+    def _follow(self, region: str) -> None:
+        while self._running:
+            with ignore_errors(f"following the changes of {region}", ProbeError, OSError):
+                view = self._connect(region)
+                while self._running and view.is_current(PODS, NODES):
+                    self.flush()
+                    self._stopped.wait(POLL_INTERVAL.total_seconds())
+                self.flush()
+            self._stopped.wait(RECONNECT_INTERVAL.total_seconds())
+
+    def _connect(self, region: str) -> ClusterView:
+        cluster = self._clusters.cluster(region)
+        since = cluster.view.mark(PODS, NODES)
+        if cluster.view not in self._trackers:
+            tracker = ChangeTracker(self._clusters.fleet.plan, region, run_label(self._clusters.run_id), self._log)
+            for kind in (PODS, NODES):
+                for item in cluster.items(kind):
+                    tracker.add_existing(kind, item, datetime.now(UTC))
+            with self._lock:
+                self._read_until |= {(cluster.view, kind): since for kind in (PODS, NODES)}
+                self._trackers[cluster.view] = tracker
+        return cluster.view
+
+    def _read_updates(self, view: ClusterView, tracker: ChangeTracker) -> None:
+        now = datetime.now(UTC)
+        tracker.set_connected(now, connected=view.is_current(PODS, NODES))
+        for kind in (PODS, NODES):
+            for update in view.changes(kind, self._read_until[view, kind]):
+                tracker.update(kind, update.before, update.after, now)
+                self._read_until[view, kind] = math.nextafter(update.at, math.inf)

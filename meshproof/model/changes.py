@@ -1,0 +1,69 @@
+"""Changes of the clusters during a run, and the observations that were repeated because of them."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import IntEnum
+
+RECOVERY_TIME = timedelta(seconds=20)
+"""How long sessions, routes and endpoints may still show the effects of a completed change."""
+
+REPORTING_DELAY = timedelta(seconds=2)
+"""How long after a change the API may report it."""
+
+
+class Dependency(IntEnum):
+    """The objects on which an observation depends. Each member includes those before it."""
+
+    NETWORK = 1
+    """Nodes, API servers, the pods of the CNI and of kube-proxy, and the probe pods."""
+    SERVICES = 2
+    """The pods of cluster DNS and of the database."""
+    WORKLOADS = 3
+    """The pods of declared roles and flows, and the test pods."""
+
+
+@dataclass(frozen=True)
+class ClusterChange:
+    """One object that came, went or restarted. Times are those of the runner.
+
+    Attributes:
+        description: such as "pod kube-system/coredns-1 was deleted".
+        end: when it was completed; otherwise the time from which it counts as stuck, which may be in the future.
+    """
+
+    region: str
+    description: str
+    dependency: Dependency
+    start: datetime
+    end: datetime
+    completed: bool = True
+
+    def __str__(self) -> str:
+        return f"{self.region}: {self.description}"
+
+
+@dataclass(frozen=True)
+class Observation:
+    """When facts were gathered, and what they depend on."""
+
+    start: datetime
+    end: datetime
+    dependency: Dependency
+
+    def affected_by(self, changes: Iterable[ClusterChange]) -> list[ClusterChange]:
+        """Return the changes that may have influenced the facts."""
+        return [change for change in changes if change.dependency <= self.dependency and self._overlaps(change)]
+
+    def _overlaps(self, change: ClusterChange) -> bool:
+        effects_end = change.end + RECOVERY_TIME if change.completed else change.end
+        return change.start - REPORTING_DELAY <= self.end and self.start <= effects_end
+
+
+@dataclass(frozen=True)
+class DiscardedResult:
+    """What a check (by its pytest node id) observed while these changes took place."""
+
+    check: str
+    observed: str
+    changes: tuple[str, ...]

@@ -1,0 +1,34 @@
+"""Report what changed in the clusters during a run, and what was observed again because of it."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from meshproof.model.formatting import format_list
+from meshproof.reporting.aggregation import CheckResult
+from meshproof.storage.changes import ChangeLog
+from meshproof.storage.run_folder import Run
+
+
+def describe_changes(run: Run) -> list[str]:
+    """Return one line per change: those of the network first, and those of workloads last."""
+    changes = sorted(ChangeLog(run).read().changes, key=lambda change: change.dependency)
+    return [f"{change} at {change.start:%H:%M:%S}" for change in changes]
+
+
+def with_repetitions(results: Iterable[CheckResult], run: Run) -> list[CheckResult]:
+    """Add a remark on each discarded result that differs from the last, and cite superseded facts by their copy."""
+    log = ChangeLog(run)
+    discarded = log.read().discarded
+    if not discarded:
+        return list(results)
+
+    def annotate(result: CheckResult) -> CheckResult:
+        earlier = {each.observed: each.changes for each in discarded if each.check == result.nodeid}
+        remarks = tuple(
+            f"observed again, because the clusters changed ({format_list(changes)}); before: {observed}"
+            for observed, changes in earlier.items()
+            if observed != result.reason
+        )
+        return replace(result, warnings=result.warnings + remarks, evidence=tuple(map(log.locate, result.evidence)))
+
+    return list(map(annotate, results))

@@ -1,0 +1,181 @@
+"""Which updates are changes, which failures they put in doubt, and how long a run waits. The clock is simulated."""
+
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+
+import pytest
+
+from meshproof.gathering.lifecycle import PROGRESS_DEADLINE
+from meshproof.gathering.monitor import ChangeTracker
+from meshproof.gathering.repetition import MAX_REPETITIONS, QUIET_PERIOD, Failure, Repeater, combine
+from meshproof.kube.labels import OWNED, ROLE, RUN
+from meshproof.kube.view import NODES, PODS
+from meshproof.model.changes import ClusterChange, Dependency, Observation
+from meshproof.model.plan import CLIENT
+from meshproof.storage.changes import ChangeLog
+from meshproof.storage.run_folder import Run
+from tests.topologies import aws_calico
+
+PLAN = aws_calico("unit").plan
+REGION = PLAN.regions[0].name
+START = datetime(2030, 1, 1, tzinfo=UTC)
+FAILURE = Failure("test_it", "no answer")
+
+
+def at(seconds):
+    return START + timedelta(seconds=seconds)
+
+
+def pod(name="coredns-1", namespace="kube-system", *, ready=True, restarts=0, host=False, **metadata):
+    return {
+        "metadata": {"name": name, "namespace": namespace, "creationTimestamp": START.isoformat(), **metadata},
+        "spec": {"hostNetwork": host},
+        "status": {
+            "phase": "Running",
+            "conditions": [{"type": "Ready", "status": str(ready)}],
+            "containerStatuses": [{"restartCount": restarts}],
+        },
+    }
+
+
+def own_pod(role, run="run"):
+    return pod("probe-1", "meshproof", labels={OWNED: "true", RUN: run, ROLE: role})
+
+
+def node(ready):
+    return {"metadata": {"name": "node-1"}, "status": {"conditions": [{"type": "Ready", "status": str(ready)}]}}
+
+
+@pytest.fixture
+def log(tmp_path):
+    run = Run("run", tmp_path, START)
+    run.facts.mkdir()
+    return ChangeLog(run)
+
+
+@pytest.fixture
+def tracker(log):
+    return ChangeTracker(PLAN, REGION, "run", log)
+
+
+@pytest.mark.parametrize(
+    ("deleted", "expected"),
+    [
+        (pod("calico-typha-1", "calico-system", host=True), [Dependency.NETWORK]),
+        (pod("clustermesh-apiserver-1"), [Dependency.NETWORK]),
+        (pod("kube-proxy-1", host=True), [Dependency.NETWORK]),
+        (own_pod("host"), [Dependency.NETWORK]),
+        (pod("coredns-1"), [Dependency.SERVICES]),
+        (pod(f"{PLAN.database.service}-0", PLAN.database.namespace(REGION)), [Dependency.SERVICES]),
+        (pod("app", "default", labels=PLAN.policy.role(CLIENT).labels), [Dependency.WORKLOADS]),
+        (own_pod("policy"), [Dependency.WORKLOADS]),
+        (own_pod("pod", run="run-churn-1"), [Dependency.WORKLOADS]),
+        (own_pod("pod", run="another"), []),
+        (pod("metrics-server-1"), []),
+        (pod("cilium-dns-exporter", "shop", host=True), []),
+    ],
+)
+def test_only_the_pods_of_the_mesh_matter(tracker, deleted, expected):
+    tracker.update(PODS, deleted, None, START)
+    assert [change.dependency for change in tracker.changes] == expected
+
+
+def test_what_the_run_does_to_its_own_pods_is_no_change(tracker, log):
+    tracker.update(PODS, None, own_pod("policy"), START)
+    log.announce_deletion("/api/v1/namespaces/meshproof/pods/probe-1")
+    tracker.update(PODS, own_pod("policy"), None, START)
+    assert tracker.changes == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "states", "expected"),
+    [
+        pytest.param(PODS, [None, pod(ready=False), pod()], [(at(1), True)], id="rollout"),
+        pytest.param(PODS, [pod(), pod(deletionTimestamp="soon"), None], [(at(1), True)], id="scale-down"),
+        pytest.param(PODS, [pod(), pod(restarts=1)], [(at(0), True)], id="one restart"),
+        pytest.param(PODS, [None, pod(ready=False)], [(START + PROGRESS_DEADLINE, False)], id="stuck rollout"),
+        pytest.param(PODS, [None, pod(ready=False), pod(ready=False, restarts=2)], [(at(1), False)], id="bad rollout"),
+        pytest.param(PODS, [pod(ready=False, restarts=4), pod(restarts=5)], [], id="crash loop"),
+        pytest.param(PODS, [pod(), pod(ready=False), pod()], [], id="failed readiness probe"),
+        pytest.param(NODES, [None, node(True)], [(at(0), True)], id="new node"),
+        pytest.param(NODES, [node(True), node(False)], [(START + PROGRESS_DEADLINE, False)], id="node stays down"),
+        pytest.param(NODES, [node(True), node(False), None], [(at(1), False), (at(1), True)], id="node removed"),
+    ],
+)
+def test_when_a_change_ends(tracker, kind, states, expected):
+    for second, (before, after) in enumerate(pairwise(states)):
+        tracker.update(kind, before, after, at(second))
+    assert [(change.end, change.completed) for change in tracker.changes] == expected
+
+
+@pytest.mark.parametrize(("age", "changes"), [(5, 1), (600, 0)])
+def test_pod_that_is_unready_from_the_start_is_waited_for_only_if_it_is_new(tracker, age, changes):
+    tracker.add_existing(PODS, pod(ready=False), at(age))
+    assert len(tracker.changes) == changes
+
+
+def test_restart_of_the_api_server_is_one_change(tracker):
+    for second, connected in enumerate([True, False, False, True, True]):
+        tracker.set_connected(at(second), connected=connected)
+    assert [(change.start, change.end) for change in tracker.changes] == [(at(1), at(3))]
+
+
+class Simulation:
+    """Observations that take 5 s each, among changes that are given as (start, end) in seconds."""
+
+    def __init__(self, log, periods, dependency=Dependency.NETWORK, *, completed=True):
+        self.changes = [ClusterChange(REGION, "a change", dependency, at(a), at(b), completed) for a, b in periods]
+        self.log = log
+        self.now = START
+        self.repeater = Repeater(log, self.sleep, lambda: self.now)
+
+    def sleep(self, seconds):
+        self.now += timedelta(seconds=max(seconds, 1))
+        self.log.set_changes(tuple(change for change in self.changes if change.start <= self.now))
+
+    def repeats(self, failure=FAILURE, dependency=Dependency.WORKLOADS):
+        start = self.now
+        self.sleep(5)
+        return bool(self.repeater.select({failure: Observation(start, self.now, dependency)}))
+
+
+def test_failure_without_a_related_change_is_final(log):
+    assert not Simulation(log, [(-100, -90)]).repeats()
+    assert not Simulation(log, [(1, 2)], Dependency.SERVICES).repeats(dependency=Dependency.NETWORK)
+    assert log.read().discarded == ()
+
+
+def test_change_between_two_joined_families_affects_their_check():
+    changes = [ClusterChange(REGION, "a change", Dependency.NETWORK, at(10), at(11))]
+    parts = [Observation(at(start), at(start + 1), Dependency.NETWORK) for start in (0, 50)]
+    assert not any(part.affected_by(changes) for part in parts)
+    assert combine(parts).affected_by(changes) == changes
+
+
+def test_rollout_is_waited_for_while_it_makes_progress(log):
+    run = Simulation(log, [(1, 40), (41, 80), (81, 120)])
+    assert run.repeats()
+    assert run.now == at(120) + QUIET_PERIOD
+    assert [each.observed for each in log.read().discarded] == ["no answer"]
+
+
+def test_stuck_rollout_is_reported(log):
+    run = Simulation(log, [(1, 91)], completed=False)
+    assert [run.repeats(), run.repeats()] == [True, False]
+
+
+def test_sessions_get_time_to_recover(log):
+    run = Simulation(log, [(1, 2)])
+    assert [run.repeats(), run.repeats(), run.repeats()] == [True, True, False]
+
+
+def test_client_churn_delays_a_violation_only_once(log):
+    run = Simulation(log, [(second, second + 2) for second in range(100)], Dependency.WORKLOADS)
+    assert [run.repeats(), run.repeats()] == [True, False]
+    assert run.now == at(15)
+
+
+def test_repetitions_are_bounded(log):
+    run = Simulation(log, [(second, second) for second in range(0, 1000, 10)])
+    repeated = [run.repeats(Failure("test_it", str(number))) for number in range(MAX_REPETITIONS + 1)]
+    assert repeated == [True] * MAX_REPETITIONS + [False]

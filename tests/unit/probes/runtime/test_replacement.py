@@ -1,0 +1,93 @@
+"""Probe pods that are lost, and nodes that come, go or have no room."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.kube.errors import ApiError
+from meshproof.probes.observers.inventory import exclusion_reason
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.replacement import replace_lost_pods
+
+NAMESPACE = "/api/v1/namespaces/meshproof"
+PODS = f"{NAMESPACE}/pods"
+NODES = "/api/v1/nodes"
+
+
+def node(name, ready="True"):
+    return {"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": ready}]}}
+
+
+@pytest.fixture
+def cluster(make_cluster, monkeypatch):
+    cluster = make_cluster("us-east-1", {NODES: [node("east-1"), node("east-2")], NAMESPACE: {"metadata": {}}})
+
+    def delete(path, **_):
+        cluster.collections[PODS] = [pod for pod in cluster.items(PODS) if not path.endswith(pod["metadata"]["name"])]
+
+    monkeypatch.setattr(cluster, "delete", delete)
+    monkeypatch.setattr(deploy, "_start_listeners", lambda _cluster, pod, **_: replace(pod, tcp_port=1))
+    return cluster
+
+
+@pytest.fixture
+def mesh(make_mesh, cluster):
+    return make_mesh(cluster)
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["pod", "host"])
+@pytest.mark.parametrize(
+    "lose",
+    [
+        lambda pods, pod: pods.remove(pod),
+        lambda _pods, pod: pod["metadata"].update(deletionTimestamp="soon"),
+        lambda _pods, pod: pod["status"].update(phase="Failed", reason="Evicted"),
+        lambda _pods, pod: pod["status"]["containerStatuses"][0].update(restartCount=1),
+    ],
+    ids=["deleted", "terminating", "evicted by the kubelet", "restarted"],
+)
+def test_only_the_lost_pod_is_replaced(mesh, cluster, index, lose):
+    before = deploy.deploy(mesh)
+    lost = before.pods[index]
+    lose(cluster.collections[PODS], next(pod for pod in cluster.items(PODS) if pod["metadata"]["name"] == lost.name))
+    after = replace_lost_pods(mesh, before)
+    successor = after.pods[index]
+    assert set(before.pods) ^ set(after.pods) == {lost, successor}
+    assert (successor.node, successor.on_host, successor.ready, after.gaps) == (lost.node, lost.on_host, True, ())
+    assert {pod["metadata"]["name"] for pod in cluster.items(PODS)} == {pod.name for pod in after.pods}
+
+
+def test_probe_pods_follow_the_nodes(mesh, cluster):
+    before = deploy.deploy(mesh)
+    cluster.collections[NODES] = [node("east-2", ready="Unknown"), node("east-3")]
+    after = replace_lost_pods(mesh, before)
+    assert ({pod.node for pod in after.pods}, [gap.node for gap in after.gaps]) == ({"east-3"}, ["east-2"])
+    cluster.collections[NODES] = [node("east-2"), node("east-3")]
+    recovered = replace_lost_pods(mesh, after, redeploy=True)
+    assert ({pod.node for pod in recovered.pods}, recovered.gaps) == ({"east-2", "east-3"}, ())
+
+
+def test_unreadable_cluster_keeps_its_pods(mesh, cluster):
+    before = deploy.deploy(mesh)
+    cluster.collections[NODES] = ApiError("us-east-1", "GET", 500, "etcd is down")
+    assert replace_lost_pods(mesh, before) == before
+
+
+def deploy_without_room(mesh, cluster, *nodes):
+    created = deploy.create_probe_pods(mesh)
+    for pod in cluster.items(PODS):
+        if pod["spec"]["nodeName"] in nodes and not pod["spec"].get("hostNetwork"):
+            pod["status"] = {"phase": "Failed", "reason": "OutOfpods", "message": "the node is full"}
+    return deploy.wait_ready(mesh, created)
+
+
+def test_node_without_room_is_excluded_instead_of_leaving_gaps(mesh, cluster):
+    probe_set = deploy_without_room(mesh, cluster, "east-2")
+    assert ({pod.node for pod in probe_set.pods}, probe_set.gaps) == ({"east-1"}, ())
+    assert exclusion_reason(mesh.fleet.plan.regions[0], node("east-2"), probe_set) == "no room for a probe pod"
+    assert replace_lost_pods(mesh, probe_set, redeploy=True) == probe_set
+
+
+def test_region_without_room_is_not_excluded(mesh, cluster):
+    probe_set = deploy_without_room(mesh, cluster, "east-1", "east-2")
+    assert ([gap.node for gap in probe_set.gaps], probe_set.full_nodes) == (["east-1", "east-2"], ())
