@@ -49,6 +49,7 @@ nav:
       - reference/support.md
       - reference/security.md
       - reference/gate.md
+      - reference/scope.md
       - reference/reports.md
       - reference/changes.md
       - reference/html-report.md

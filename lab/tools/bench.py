@@ -2,7 +2,7 @@
 
 Budgets are reported but not asserted, because results depend on host load. See docs/internals/performance.md.
 
-    python -m meshproof.lab.tools.bench [--only BENCHMARK ...] [--runs N] [--profile PROFILE]
+    python -m meshproof.lab.tools.bench [--only BENCHMARK ...] [--runs N] [--profile PROFILE] [--baseline COMMIT]
 
 Exit code: 0 if everything requested was measured, 1 otherwise, 4 for a usage error.
 """
@@ -17,13 +17,23 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
+from ipaddress import IPv4Network
 from pathlib import Path
 from statistics import median
 from typing import Any, NoReturn
 
-from meshproof.lab.tools.bench_checkout import BASELINE, CURRENT, BenchError, Checkout, Timing, export_baseline
+from meshproof.lab.tools.bench_checkout import (
+    BASELINE,
+    CURRENT,
+    SHARED_BASELINE,
+    BenchError,
+    Checkout,
+    Timing,
+    export_baseline,
+)
 from meshproof.lab.tools.bench_relay import delayed_environment
+from meshproof.lab.tools.bench_tenants import ApiDouble, add_tenants, tenant_objects
 from meshproof.provision.lab_options import AWS_CALICO, MESH_PROFILES
 
 
@@ -71,10 +81,18 @@ METRICS = {
             "sent_growth": Metric("that size divided by that for half the nodes; 4 is quadratic", limit=2.05),
         }.items()
     },
+    "tenants_mb": Metric("peak memory for the inventory and the policies among 3 x 15,000 unrelated pods", speedup=8),
+    "tenants_requests": Metric("API requests in that time, without watches"),
+    "tenants_received_mb": Metric("the size of their responses"),
+    "tenants_30000_mb": Metric("peak memory among 3 x 30,000 unrelated pods", limit=1000),
+    "policy_cpu_s": Metric("CPU time of a replay of the policy checks among 3 x 3,750 unrelated pods"),
+    "policy_cpu_growth": Metric("that time divided by the time without them", limit=1.5),
     "verify_s": Metric("`make verify`, which in the baseline simulates Kubernetes", speedup=1),
     "test_s": Metric("`make test`", speedup=1.67),
     "kubeadm_up_s": Metric("`meshproof lab up lab:kubeadm`", limit=90),
 }
+
+RECORDING = "tests/recordings/real-calico"
 
 WARM_UP = ("DB-FORM-001",)
 """An untimed run of this waits for the new database, and caches the bytecode."""
@@ -98,20 +116,22 @@ class Bench:
 
     Attributes:
         verdict_changes: by requirement, the verdicts of the baseline and the working tree; see `changed_verdicts`.
+        baseline: a commit or checkout that replaces the baseline of every benchmark.
+        commits: by metric, the baseline that it was compared with.
     """
 
     profile: str
     before: Samples = field(default_factory=dict)
     after: Samples = field(default_factory=dict)
     verdict_changes: dict[str, tuple[str, str]] = field(default_factory=dict)
+    baseline: str = ""
+    commits: dict[str, str] = field(default_factory=dict)
 
-    @cached_property
-    def baseline(self) -> Checkout:
-        """The baseline, exported on first use."""
-        return export_baseline()
-
-    def _trees(self) -> tuple[tuple[Checkout, Samples], ...]:
-        return (self.baseline, self.before), (CURRENT, self.after)
+    def _trees(self, baseline: str = BASELINE) -> Iterator[tuple[Checkout, Samples]]:
+        checkout = export_baseline(self.baseline or baseline)
+        yield checkout, self.before
+        self.commits = dict.fromkeys(self.before, checkout.commit) | self.commits
+        yield CURRENT, self.after
 
     def suites(self, name: str) -> Measurements:
         """Time the non-disruptive checks. Only one lab runs at a time, so that it alone adds to the CPU time."""
@@ -175,6 +195,22 @@ class Bench:
             }
             yield self.after, {f"gather_{cni}_{unit}": value for unit, value in sample.items()}
 
+    def tenants(self) -> Measurements:
+        """Gather the inventory and the policies of clusters that are full of other teams' workloads."""
+        for checkout, samples in self._trees(SHARED_BASELINE):
+            yield samples, _gather_among_tenants(checkout, pods=15_000)
+        yield self.after, {"tenants_30000_mb": _gather_among_tenants(CURRENT, pods=30_000)["tenants_mb"]}
+
+    def policy(self) -> Measurements:
+        """Replay the policy checks with and without other teams' workloads. The verdicts must be the same."""
+        for checkout, samples in self._trees(SHARED_BASELINE):
+            _replay_policy_checks(checkout, pods=0)  # caches the bytecode
+            alone, expected = _replay_policy_checks(checkout, pods=0)
+            shared, counts = _replay_policy_checks(checkout, pods=3_750)
+            if counts != expected:
+                raise BenchError(f"unrelated pods changed the verdicts in {checkout.root} from {expected} to {counts}")
+            yield samples, {"policy_cpu_s": shared.cpu_s, "policy_cpu_growth": shared.cpu_s / alone.cpu_s}
+
     def make(self, target: str) -> Measurements:
         """Time a make target with the defaults of each tree. Its first run on a machine also installs its tools."""
         for checkout, samples in self._trees():
@@ -192,10 +228,36 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "remote": partial(Bench.suites, name="remote"),
     "scale": Bench.scale,
     "gather": Bench.gather,
+    "tenants": Bench.tenants,
+    "policy": Bench.policy,
     "verify": partial(Bench.make, target="verify"),
     "test": partial(Bench.make, target="test"),
     "kubeadm": Bench.kubeadm,
 }
+
+
+def _gather_among_tenants(checkout: Checkout, *, pods: int) -> dict[str, float]:
+    # The recording's pod CIDRs are too small. Outside them, the inventory keeps every pod, which is the worst case.
+    api = ApiDouble(tenant_objects(pods, iter(IPv4Network("100.64.0.0/10"))))
+    script = (CURRENT.root / "tests/unit/probes/gather_snapshot.py").read_text()
+    with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch, api.serving(Path(scratch, "kubeconfig")):
+        timing = checkout.run(checkout.python, "-c", script, RECORDING, f"{scratch}/kubeconfig")
+    return {
+        "tenants_mb": _peak_mb(timing),
+        "tenants_requests": len(api.requests),
+        "tenants_received_mb": sum(size for *_, size in api.requests) / 1e6,
+    }
+
+
+def _replay_policy_checks(checkout: Checkout, *, pods: int) -> tuple[Timing, dict[str, int]]:
+    with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
+        add_tenants(checkout.root / RECORDING, Path(scratch, "recording"), pods)
+        timing = checkout.run(
+            *(checkout.python, "-m", "pytest", "suites/", "-m", "policy", "-n", "0", "-q"),
+            *("--replay", f"{scratch}/recording", "--reports", f"{scratch}/reports"),
+            accept=(0, 11),
+        )
+        return timing, json.loads(Path(scratch, "reports/latest/compliance.json").read_text())["counts"]
 
 
 def changed_verdicts(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, tuple[str, str]]:
@@ -224,6 +286,7 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
         row: dict[str, Any] = {"median": _rounded(value), "samples": [_rounded(sample) for sample in samples]}
         if before := bench.before.get(key):
             ratio = median(before) / value
+            row["baseline"] = bench.commits.get(key)
             row["baseline_median"] = _rounded(median(before))
             row["baseline_samples"] = [_rounded(sample) for sample in before]
             row["ratio"] = round(ratio, 2)
@@ -233,7 +296,6 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
             row |= {"budget": f"≤ {metric.limit:g}", "met": value <= metric.limit}
         metrics[key] = row
     return {
-        "baseline": BASELINE[:7],
         "profile": bench.profile,
         "machine": host,
         "metrics": metrics,
@@ -241,16 +303,34 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
+    """Add the metrics of an existing `bench.json` that were not measured again, if the profile and CPU are the same."""
+    earlier = json.loads(path.read_text()) if path.exists() else data
+    same_cpu = all(earlier["machine"][key] == data["machine"][key] for key in ("cpu", "cores"))
+    if not same_cpu or earlier["profile"] != data["profile"]:
+        return data
+    rows = earlier["metrics"] | data["metrics"]
+    of_suites = data if {"suites_s", "remote_s"} & data["metrics"].keys() else earlier
+    metrics = {key: rows[key] for key in METRICS if key in rows}
+    return data | {"metrics": metrics, "verdict_changes": of_suites["verdict_changes"]}
+
+
 def as_markdown(data: Mapping[str, Any]) -> str:
     """Render `bench.md` from the content of `bench.json`."""
     host = ", ".join(f"{name} {value}" for name, value in data["machine"].items())
     lines = [
         f"# Benchmarks\n\nProfile: {data['profile']}. Machine: {host}.\n",
-        f"| Metric | Description | {data['baseline']} | Median | Samples | Ratio | Budget | Met |",
-        "| --- " * 8 + "|",
+        "| Metric | Description | Baseline | Its median | Median | Samples | Ratio | Budget | Met |",
+        "| --- " * 9 + "|",
     ]
     for key, row in data["metrics"].items():
-        cells = [key, METRICS[key].description, row.get("baseline_median", "-"), row["median"]]
+        cells = [
+            key,
+            METRICS[key].description,
+            row.get("baseline", "-"),
+            row.get("baseline_median", "-"),
+            row["median"],
+        ]
         cells += [", ".join(map(str, row["samples"])), row.get("ratio", "-"), row.get("budget", "-")]
         cells += [{True: "yes", False: "NO", None: "-"}[row.get("met")]]
         lines.append(f"| {' | '.join(map(str, cells))} |")
@@ -283,14 +363,15 @@ def _runs(text: str) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Parse the arguments, measure, write the reports."""
-    parser = _Parser(prog="bench", description=f"Measure speed and memory side by side with commit {BASELINE[:7]}.")
+    parser = _Parser(prog="bench", description="Measure speed and memory side by side with an earlier commit.")
     parser.add_argument("--only", nargs="+", choices=BENCHMARKS, default=list(BENCHMARKS), help="default: all")
     parser.add_argument("--runs", type=_runs, default=1, metavar="N", help="samples per metric (default: 1)")
     parser.add_argument("--profile", choices=MESH_PROFILES, default=AWS_CALICO, help=f"default: {AWS_CALICO}")
+    parser.add_argument("--baseline", default="", help="a commit or a checkout (default: that of each budget)")
     options = parser.parse_args(arguments)
     # Clean up on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
-    bench, complete = Bench(options.profile), True
+    bench, complete = Bench(options.profile, baseline=options.baseline), True
     for name in options.only:
         try:
             for run in range(1, options.runs + 1):
@@ -303,7 +384,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print(f"{name}: not measured: {error}", file=sys.stderr)
         except KeyboardInterrupt:
             return 130
-    data = as_data(bench, describe_host())
+    data = with_earlier_results(as_data(bench, describe_host()), CURRENT.root / "reports" / "bench.json")
     report = as_markdown(data)
     (CURRENT.root / "reports" / "bench.json").write_text(json.dumps(data, indent=2) + "\n")
     (CURRENT.root / "reports" / "bench.md").write_text(report)

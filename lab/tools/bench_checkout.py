@@ -9,14 +9,18 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from meshproof.storage.cache import cache_directory
 
 BASELINE = "97d0e164103982003f1f6e3822718e84fcc9a8e9"
+SHARED_BASELINE = "cbe10c08"
+"""The baseline for clusters that are shared with other teams."""
+
 GATE_EXIT_CODES = (0, 1, 11)
 COMMAND_TIMEOUT = timedelta(minutes=30)
 CLEANUP_TIMEOUT = timedelta(seconds=30)
@@ -48,6 +52,7 @@ class Checkout:
     root: Path
     python: str
     profiles: Mapping[str, str]
+    commit: str = ""
 
     def run(self, *argv: str, accept: Sequence[int] = (0,)) -> Timing:
         """Run a command in the tree. Raises `BenchError` if it times out or its exit code is not in `accept`."""
@@ -102,29 +107,35 @@ class Checkout:
 CURRENT = Checkout(Path(__file__).resolve().parents[2], sys.executable, {})
 
 
+@cache
 def export_baseline(commit: str = BASELINE) -> Checkout:
     """Return the commit as a tree in the user's cache, with a virtual environment from its own requirements.
+
+    The path of a checkout that has its virtual environment is used as it is.
 
     Raises:
         BenchError: the commit is not in this clone, or its setup failed.
     """
+    if (python := Path(commit, ".venv/bin/python").absolute()).exists():
+        checkout = Checkout(Path(commit).absolute(), str(python), {})
+        return replace(checkout, commit=checkout.run("git", "rev-parse", "HEAD").output[:7])
+    try:
+        commit = CURRENT.run("git", "rev-parse", "--verify", f"{commit}^{{commit}}").output.strip()
+    except (BenchError, FileNotFoundError):
+        raise BenchError(
+            f"the baseline commit {commit[:7]} is not in {CURRENT.root}; use a git clone with the full history "
+            "(git fetch --unshallow)"
+        ) from None
     root = cache_directory() / "bench" / commit[:7]
     real_nodes = {"aws-calico": "kubeadm-calico", "azure-cilium": "kubeadm-cilium"}
-    baseline = Checkout(root, str(root / ".venv/bin/python"), real_nodes)
+    baseline = Checkout(root, str(root / ".venv/bin/python"), real_nodes if commit == BASELINE else {}, commit[:7])
     if not root.exists():
-        try:
-            CURRENT.run("git", "cat-file", "-e", f"{commit}^{{commit}}")
-        except (BenchError, FileNotFoundError):
-            raise BenchError(
-                f"the baseline commit {commit[:7]} is not in {CURRENT.root}; use a git clone with the full history "
-                "(git fetch --unshallow)"
-            ) from None
         root.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=root.parent) as scratch:
             CURRENT.run("git", "archive", "--prefix=tree/", f"--output={scratch}/tree.tar", commit)
             CURRENT.run("tar", "-xf", f"{scratch}/tree.tar", "-C", scratch)
             Path(scratch, "tree").rename(root)
-    baseline.run("sh", "tools/setup.sh")
+    baseline.run("sh", ".ci/setup.sh" if (root / ".ci/setup.sh").exists() else "tools/setup.sh")
     return baseline
 
 

@@ -1,12 +1,101 @@
 """Tell the objects of the mesh and of the declared roles and flows from those of other teams."""
 
-from meshproof.analysis.formation.members import database_of
-from meshproof.model.plan import Plan
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
-SYSTEM_NAMESPACES = ("kube-system", "calico-system")
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.cidr import covers
+from meshproof.model.facts import Inventory, Pod, PodAddresses, Service
+from meshproof.model.flows import FlowEnd
+from meshproof.model.plan import Plan, PolicyRole
+
+SYSTEM_NAMESPACES = ("kube-system", "calico-system", "calico-apiserver")
+API_SERVICE = ("default", "kubernetes")
+OWN_LABEL_PREFIX = "meshproof/"
+ETCD_PORTS = frozenset({2379, 2380})
+
+_COMPONENTS = ("calico-", "canal", "cilium", "clustermesh-", "kube-dns", "coredns", "node-local-dns", "nodelocaldns")
+_NAME_LABELS = ("k8s-app", "app", "app.kubernetes.io/name")
 
 
 def mesh_namespaces(plan: Plan, region: str) -> set[str]:
     """Return the namespaces of a region's database, DNS servers and CNI."""
     planned = (database_of(plan).namespace(region), plan.dns.namespace, plan.cni_settings.namespace)
     return {*SYSTEM_NAMESPACES, *filter(None, planned)}
+
+
+def declared_roles(plan: Plan) -> list[PolicyRole]:
+    """Return the roles of pods, and a role for each namespace that sends a flow."""
+    roles = plan.policy.roles if plan.policy else ()
+    return list(dict.fromkeys((*roles, *filter(None, map(plan.source_role, plan.flows)))))
+
+
+def is_component(labels: Iterable[tuple[str, str]]) -> bool:
+    """Return whether these are the labels of a pod of the CNI or of DNS. Any team can copy them."""
+    return any(key in _NAME_LABELS and value.startswith(_COMPONENTS) for key, value in labels)
+
+
+def is_probe(labels: Iterable[tuple[str, str]]) -> bool:
+    """Return whether these are the labels of a probe pod or test pod."""
+    return any(key.startswith(OWN_LABEL_PREFIX) for key, _ in labels)
+
+
+def is_flow_target(plan: Plan, namespace: str, service: str) -> bool:
+    """Return whether a flow names a Service, directly or in a DNS name."""
+    targets = (FlowEnd.parse(flow.target) for flow in plan.flows)
+    return any(
+        end.service == f"{namespace}/{service}" or f".{service}.{namespace}." in f".{end.host}." for end in targets
+    )
+
+
+def is_declared_service(plan: Plan, namespace: str, name: str) -> bool:
+    """Return whether a Service is in a namespace of the mesh, in any region, or is the target of a flow."""
+    of_mesh = any(namespace in mesh_namespaces(plan, region.name) for region in plan.regions)
+    return of_mesh or (namespace, name) == API_SERVICE or is_flow_target(plan, namespace, name)
+
+
+def restrict_inventory(inventory: Inventory, plan: Plan) -> Inventory:
+    """Omit other teams' Services, and reduce their pods to addresses.
+
+    Whoever owns it, an object stays if its address is outside the planned CIDRs, which is a fault of the cluster's
+    IPAM, or if it can interfere with a node: a pod in the host network, or with a host port of etcd.
+    """
+    namespaces = {(region.name, name) for region in plan.regions for name in mesh_namespaces(plan, region.name)}
+    namespaces |= {
+        (pod.region, pod.namespace) for pod in inventory.pods if pod.host_network and is_component(pod.labels)
+    }
+    roles = declared_roles(plan)
+    kept, others = [], []
+    for pod in inventory.pods:
+        # The inventory has no ServiceAccounts.
+        has_role = any(role.matches(dict(pod.labels), pod.namespace, role.service_account or "") for role in roles)
+        if has_role or (pod.region, pod.namespace) in namespaces or is_probe(pod.labels) or _pod_matters(pod, plan):
+            kept.append(pod)
+        else:
+            others.append(pod)
+    services = tuple(
+        each
+        for each in inventory.services
+        if (each.region, each.namespace) in namespaces or _service_matters(each, plan)
+    )
+    return replace(inventory, pods=tuple(kept), services=services, other_pods=tuple(_addresses(others)))
+
+
+def _pod_matters(pod: Pod, plan: Plan) -> bool:
+    misplaced = pod.ip is not None and not covers(plan.region(pod.region).pod_cidrs, pod.ip)
+    return misplaced or pod.host_network or not ETCD_PORTS.isdisjoint(pod.host_ports)
+
+
+def _service_matters(service: Service, plan: Plan) -> bool:
+    misplaced = service.cluster_ip is not None and service.cluster_ip not in plan.region(service.region).service_cidr
+    return misplaced or is_declared_service(plan, service.namespace, service.name)
+
+
+def _addresses(pods: Iterable[Pod]) -> Iterator[PodAddresses]:
+    groups = defaultdict(list)
+    for pod in pods:
+        if pod.node and pod.ip:
+            groups[pod.region, pod.node, pod.terminating].append(pod.ip)
+    for (region, node, terminating), addresses in groups.items():
+        yield PodAddresses(region, node, tuple(addresses), terminating)

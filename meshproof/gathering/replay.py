@@ -6,12 +6,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.gathering.source import Source
 from meshproof.model.errors import MeshproofError, RequirementInconclusive
+from meshproof.model.facts import Policies
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
 from meshproof.provision.progress import Progress
-from meshproof.storage.facts import RECORDED, facts_file
+from meshproof.storage.facts import RECORDED, facts_file, read_facts, write_facts
 from meshproof.storage.files import write_files, write_text
 from meshproof.storage.manifest import Provenance, verify_manifest, write_manifest
 from meshproof.storage.run_folder import Run
@@ -50,7 +52,18 @@ class Recording:
         """Copy the recorded facts into the run folder, where the fact cache reads them."""
         files = _recorded_files(self._folder / "facts")
         write_files({run.facts / path.name: path.read_bytes() for path in files})
+        self._omit_other_teams(facts_file(run.facts, "policies"))
         return self._fleet
+
+    def _omit_other_teams(self, path: Path) -> None:
+        """Give a recording that has every team's policies the verdicts of a live run."""
+        try:
+            policies = read_facts(path, Policies)
+        except (OSError, ValueError):
+            return  # the checks that need the family report that
+        restricted = restrict_policies(policies, self._fleet)
+        if (restricted.objects, restricted.endpoints) != (policies.objects, policies.endpoints):
+            write_facts(path, restricted)
 
     def close(self, run: Run) -> None:
         """Do nothing: a recording holds no resources."""

@@ -4,6 +4,8 @@ import socket
 from datetime import datetime
 from ipaddress import IPv4Address
 
+from meshproof.analysis.scope import restrict_inventory
+from meshproof.analysis.underlay.nodes import CLUSTERMESH_SERVICE
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
@@ -50,17 +52,20 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
         for item, node in nodes
         if (reason := exclusion_reason(clusters.fleet.plan.region(node.region), item, probe_set))
     }
-    return Inventory(
+    inventory = Inventory(
         nodes=tuple(node for _, node in nodes if (node.region, node.name) not in excluded),
         excluded_nodes=tuple(excluded.values()),
         pods=tuple(
             pod for _, pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded
         ),
         services=tuple(
-            read_service(region, item) for region in clusters.regions for item in objects[region, "services"]
+            read_service(region, item, resolve=item["metadata"]["name"] == CLUSTERMESH_SERVICE)
+            for region in clusters.regions
+            for item in objects[region, "services"]
         ),
         gaps=tuple(gaps),
     )
+    return restrict_inventory(inventory, clusters.fleet.plan)
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
@@ -121,8 +126,8 @@ def read_pod(region: str, pod: KubeObject) -> Pod:
     )
 
 
-def read_service(region: str, service: KubeObject) -> Service:
-    """Parse a Service object, ignoring IPv6 ClusterIPs."""
+def read_service(region: str, service: KubeObject, *, resolve: bool = True) -> Service:
+    """Parse a Service object, ignoring IPv6 ClusterIPs. `resolve` looks up the host names of its load balancers."""
     spec = service["spec"]
     addresses = [*(spec.get("clusterIPs") or []), spec.get("clusterIP") or "None"]
     node_ports = tuple(port["nodePort"] for port in spec.get("ports") or [] if port.get("nodePort"))
@@ -134,7 +139,7 @@ def read_service(region: str, service: KubeObject) -> Service:
         kind=spec.get("type", "ClusterIP"),
         ports=tuple(port["port"] for port in spec.get("ports") or []),
         node_ports=node_ports,
-        balancers=() if node_ports else tuple(balancer_addresses(service)[0]),
+        balancers=tuple(balancer_addresses(service)[0]) if resolve and not node_ports else (),
     )
 
 

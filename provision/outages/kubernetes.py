@@ -5,6 +5,7 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.scope import mesh_namespaces
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of
@@ -150,6 +151,7 @@ def routing_pods(fleet: Fleet, region: str) -> TargetPods:
     with connected(handle, OutageError) as api:
         pods = api.items("/api/v1/pods", labelSelector=CONTROL_PLANE_SELECTORS[cni])
         namespaces = {str(pod["metadata"]["namespace"]) for pod in pods}
+        namespaces = namespaces & mesh_namespaces(fleet.plan, region) or namespaces  # any team can copy the label
         reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
     if not namespaces:
         raise OutageError(

@@ -206,13 +206,15 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
     return conclude(
         expected="every IPAM block and pod IP lies in its cluster's pod CIDR: "
         + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
-        examined=len(blocks) + len(pods),
+        examined=len(blocks) + len(pods) + sum(len(each.addresses) for each in inventory.other_pods),
         what="IPAM blocks and pod IPs",
         measured=format_groups((block.region, block.cidr) for block in blocks),
         violations=violations,
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
-            *missing_region_gaps(plan, (pod.region for pod in inventory.pods), "pods"),
+            *missing_region_gaps(
+                plan, (each.region for pods in (inventory.pods, inventory.other_pods) for each in pods), "pods"
+            ),
             *_block_gaps(plan, addressing),
         ],
     )

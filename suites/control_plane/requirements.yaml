@@ -306,8 +306,9 @@ requirements:
     needs: [federation]
     method:
       observation: >-
-        Lists the backends of existing global (Cilium) or federated (Calico) Services. Creates a temporary one backed by
-        probe pods and connects to it from every region, ignoring clusters that are disconnected or not directly
+        Lists the backends of existing global (Cilium) or federated (Calico) Services that are in a namespace of the
+        mesh or are the target of a flow. Creates a temporary one backed by probe pods
+        and connects to it from every region, ignoring clusters that are disconnected or not directly
         reachable. Finally deletes one region's only backend.
       met: >-
         Existing Services have backends in at least two clusters, all of them planned, and in every cluster that shares

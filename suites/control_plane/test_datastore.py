@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.analysis.scope import ETCD_PORTS
 from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
@@ -30,7 +31,6 @@ SERVER_ROLES = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.i
 ETCD_VOTER = "EtcdIsVoter"
 """The node condition that k3s sets on voting members of its embedded etcd."""
 
-ETCD_PORTS = frozenset({2379, 2380})
 """The client and peer ports."""
 
 ETCD_COMPONENT = ("component", "etcd")

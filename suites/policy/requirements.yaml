@@ -50,8 +50,8 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Reads the policies of every cluster and solves their selectors, including the labels that the engine adds
-        implicitly.
+        Reads the policies that can affect a declared role, a flow or the mesh, and solves their selectors, including
+        the labels that the engine adds implicitly.
       met: >-
         No policy or rule is unsatisfiable. Rules without effect for another reason, such as shadowing, produce a
         remark.
@@ -71,8 +71,9 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Matches the selectors of all policies against existing endpoints, network sets and a placeholder pod for each
-        declared role. Policies in the test namespace are evaluated as if the test pods existed.
+        Matches the selectors of the policies that can affect a declared role, a flow or the mesh against existing
+        endpoints, network sets and a placeholder pod for each declared role. Policies in the test namespace are
+        evaluated as if the test pods existed. A remark counts the other policies.
       met: Every satisfiable policy and rule has a match.
       violated: A satisfiable policy or rule matches nothing.
       inconclusive: >-
@@ -343,8 +344,8 @@ requirements:
     needs: [policy, policy-updates]
     method:
       observation: >-
-        Resubmits each policy and GlobalNetworkSet with `dryRun=All` and `fieldValidation=Strict`, using its
-        last-applied configuration if present.
+        Resubmits each policy and GlobalNetworkSet that can affect a declared role, a flow or the mesh, with
+        `dryRun=All` and `fieldValidation=Strict`, using its last-applied configuration if present.
       met: The API server accepts every object and returns all non-empty fields of its spec.
       violated: The API server rejects an object with status 400 or 422, or prunes a field.
       inconclusive: Policies could not be read, there are none, or a dry run failed for another reason, such as RBAC.

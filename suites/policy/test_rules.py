@@ -86,7 +86,14 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
         violations=_findings(unmatched, "selectors that match something"),
         gaps=[*gap_findings(policies.gaps, "objects", "endpoints", "namespaces"), *_evaluation_gaps(dead)],
         reference_gaps=gap_findings(policies.gaps, *inputs) if unmatched else (),
+        warnings=_describe_omitted(policies),
     )
+
+
+def _describe_omitted(policies: Policies) -> list[str]:
+    counts = [f"{scope.omitted_objects} in {scope.region}" for scope in policies.scopes if scope.omitted_objects]
+    remark = "policy objects that affect no declared role, no flow and no pod of the mesh were not examined"
+    return [f"{remark}: {format_list(counts)}"] if counts else []
 
 
 def _without_test_copies(plan: Plan, snapshot: PolicySnapshot, unmatched: list[DeadRule]) -> list[DeadRule]:

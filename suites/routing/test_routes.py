@@ -559,6 +559,7 @@ class _Fib:
     def unrouted_addresses(self) -> Iterator[_Deviation]:
         """Yield the borrowed addresses, as blocks, that follow another node's route."""
         leaving = {pod.ip for pod in self.inventory.pods if pod.terminating}  # the address may already be released
+        leaving.update(*(each.addresses for each in self.inventory.other_pods if each.terminating))
         borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
         for region, (_, blocks) in self._remote.items():
             for address, hosts in self.address_hosts.items():

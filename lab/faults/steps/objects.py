@@ -12,7 +12,7 @@ from meshproof.lab.topology import LabNode
 from meshproof.model.quantity import parse_quantity
 
 PODS = "/api/v1/namespaces/default/pods"
-SERVICES = "/api/v1/namespaces/default/services"
+SERVICES = "/api/v1/namespaces/kube-system/services"
 
 
 def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> Confirm:
@@ -33,7 +33,7 @@ def all_of(*confirms: Confirm) -> Confirm:
 
 
 def create_service(region: str, name: str, annotations: Mapping[str, str], **spec: Any) -> Create:
-    """Return a step that creates a Service for port 80 in the namespace `default`."""
+    """Return a step that creates a Service for port 80 in `kube-system`, a namespace of the mesh."""
     metadata = {"name": name, "annotations": dict(annotations)}
     manifest = {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": [{"port": 80}], **spec}}
     return Create(region, SERVICES, manifest)

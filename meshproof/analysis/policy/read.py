@@ -81,7 +81,7 @@ ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM}
 AGENTS = {"calico-node": Engine.CALICO, "canal": Engine.CALICO, "cilium": Engine.CILIUM}
 """The engine of a hostNetwork pod, by its label `k8s-app`."""
 
-_SERVICE_KEYS = ('"services"', '"toServices"')
+SERVICE_KEYS = ('"services"', '"toServices"')
 """The JSON keys with which Calico and Cilium rules refer to a Service."""
 
 
@@ -262,7 +262,7 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 
 def _services(policies: Policies) -> Iterator[Service]:
     """Yield the Services, with backends, of the clusters in which a rule refers to one, and those for `dns_labels`."""
-    regions = {each.region for each in policies.objects if any(key in each.document for key in _SERVICE_KEYS)}
+    regions = {each.region for each in policies.objects if any(key in each.document for key in SERVICE_KEYS)}
     pods = grouped(((pod.region, pod.namespace), pod) for pod in policies.endpoints)
     for each in policies.services:
         serves_dns = any(port == DNS_PORT for _, port, _ in each.ports)

@@ -117,6 +117,7 @@ def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv
     cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     nodes = {(node.region, node.name): node.internal_ip for node in planned_nodes(plan, inventory)}
     used = [(pod.region, pod.node or "", pod.ip) for pod in inventory.pods]
+    used += [(each.region, each.node, address) for each in inventory.other_pods for address in each.addresses]
     used += [
         (node.region, node.name, parse_ipv4(value))
         for node in inventory.nodes

@@ -64,7 +64,7 @@ class Service:
     Attributes:
         cluster_ip: None if headless or IPv6-only.
         kind: `spec.type`.
-        balancers: load balancer addresses, resolved only if the Service has no NodePort.
+        balancers: load balancer addresses, resolved only for a clustermesh-apiserver without a NodePort.
     """
 
     region: str
@@ -78,8 +78,18 @@ class Service:
 
 
 @dataclass(frozen=True)
+class PodAddresses:
+    """The addresses of other teams' pods on one node. They explain /32 routes."""
+
+    region: str
+    node: str
+    addresses: tuple[IPv4Address, ...]
+    terminating: bool = False
+
+
+@dataclass(frozen=True)
 class Inventory(FactFamily):
-    """The objects of all clusters. `pods` excludes terminated pods."""
+    """The objects of all clusters, without terminated pods and other teams' objects; see `restrict_inventory`."""
 
     nodes: tuple[Node, ...]
     pods: tuple[Pod, ...]
@@ -87,6 +97,7 @@ class Inventory(FactFamily):
     gaps: tuple[Gap, ...] = ()
     excluded_nodes: tuple[ExcludedNode, ...] = ()
     """These nodes and their pods are not in `nodes` and `pods`."""
+    other_pods: tuple[PodAddresses, ...] = ()
 
     @property
     def registered_nodes(self) -> tuple[Node, ...]:

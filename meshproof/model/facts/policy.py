@@ -143,6 +143,20 @@ class RemoteEndpoints:
 
 
 @dataclass(frozen=True)
+class PolicyScope:
+    """The part of a cluster that the facts cover; see `meshproof.analysis.policy.scope`.
+
+    Attributes:
+        namespaces: those whose policies were examined.
+        omitted_objects: the number of other teams' policies and network sets.
+    """
+
+    region: str
+    namespaces: tuple[str, ...]
+    omitted_objects: int = 0
+
+
+@dataclass(frozen=True)
 class Policies(FactFamily):
     """The policy objects of all clusters and the objects that they select.
 
@@ -151,6 +165,7 @@ class Policies(FactFamily):
             `meshproof.analysis.policy.settings`.
         audited: (region, address) of the Cilium endpoints that were seen in policy audit mode.
         transient: addresses of the terminating pods and test pods, which `endpoints` omits.
+        scopes: one per region; empty if other teams' objects have not been omitted.
     """
 
     objects: tuple[PolicyObject, ...]
@@ -164,6 +179,7 @@ class Policies(FactFamily):
     gaps: tuple[Gap, ...] = ()
     transient: tuple[IpAddress, ...] = ()
     audited: tuple[tuple[str, IPv4Address], ...] = ()
+    scopes: tuple[PolicyScope, ...] = ()
 
 
 class ProbeMode(str, Enum):

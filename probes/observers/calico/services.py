@@ -6,12 +6,14 @@ their endpoints.
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from ipaddress import IPv4Address
 
+from meshproof.analysis.scope import is_declared_service
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, GlobalService
-from meshproof.model.plan import mesh_name
+from meshproof.model.plan import Plan, mesh_name
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import OWNED, ipv4_of
@@ -30,9 +32,11 @@ Backends = dict[tuple[str, str], set[IPv4Address]]
 
 
 def observe_services(clusters: Clusters) -> tuple[list[GlobalService], list[Gap]]:
-    """List the federated Services, attributing each backend to the cluster that has a pod with its address."""
+    """List the declared federated Services, attributing each backend to the cluster of the pod with its address."""
     gaps: list[Gap] = []
-    federated = clusters.observe_regions(_federated_backends, gaps, "federated services", (PART,))
+    federated = clusters.observe_regions(
+        partial(_federated_backends, clusters.fleet.plan), gaps, "federated services", (PART,)
+    )
     if not any(federated.values()):
         return [], gaps
     owners: dict[IPv4Address, str] = {}
@@ -49,11 +53,12 @@ def observe_services(clusters: Clusters) -> tuple[list[GlobalService], list[Gap]
     return observed, gaps
 
 
-def _federated_backends(cluster: Cluster) -> Backends:
+def _federated_backends(plan: Plan, cluster: Cluster) -> Backends:
     backends: Backends = {
         (item["metadata"]["namespace"], item["metadata"]["name"]): set()
         for item in cluster.items("/api/v1/services")
         if SELECTOR in (item["metadata"].get("annotations") or {})
+        and is_declared_service(plan, item["metadata"]["namespace"], item["metadata"]["name"])
         and OWNED not in (item["metadata"].get("labels") or {})
     }
     for item in cluster.items(SLICES) if backends else ():

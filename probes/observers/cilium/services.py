@@ -7,6 +7,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from meshproof.analysis.parsers.cilium import ListedService, parse_services
+from meshproof.analysis.scope import is_declared_service
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import PrefixTable
@@ -33,7 +34,7 @@ CACHE_TTL = "clustermesh-cache-ttl"
 def observe_services(
     clusters: Clusters, agents: Mapping[str, AgentPod], nodes: Iterable[KnownNode]
 ) -> tuple[list[GlobalService], list[Gap]]:
-    """List each region's global Services, except the test Service, with the backends that one agent reports.
+    """List each region's declared global Services, with the backends that one agent reports.
 
     A Service without the annotation is included if another region has a global one of the same name and namespace.
     """
@@ -46,7 +47,9 @@ def observe_services(
         for items in listed.values()
         if not isinstance(items, ProbeError)
         for item in items
-        if annotation_enabled(item, GLOBAL_ANNOTATIONS, "false") and OWNED not in (item["metadata"].get("labels") or {})
+        if annotation_enabled(item, GLOBAL_ANNOTATIONS, "false")
+        and OWNED not in (item["metadata"].get("labels") or {})
+        and is_declared_service(clusters.fleet.plan, *_key(item))
     }
 
     def observe(cluster: Cluster) -> list[GlobalService]:

@@ -16,6 +16,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.conformance.observed import database_pods
 from meshproof.analysis.policy.model import Engine
 from meshproof.analysis.policy.read import AGENTS
+from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -67,7 +68,7 @@ def observe_policies(clusters: Clusters, _probe_set: ProbeSet) -> Policies:
 
 
 def read_policies(clusters: Clusters) -> Policies:
-    """Read the policies and the objects that they select. A part that cannot be read becomes a gap."""
+    """Read the policies in scope and the objects that they select. A part that cannot be read becomes a gap."""
     plan = clusters.fleet.plan
     database = database_of(plan)
     readers: dict[str, Callable[[Cluster], Policies]] = {
@@ -82,7 +83,7 @@ def read_policies(clusters: Clusters) -> Policies:
         readers["remotes"] = lambda cluster: Policies(
             (), (), remotes=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
         )
-    return merge_parts(clusters, Policies, readers, "network policy")
+    return restrict_policies(merge_parts(clusters, Policies, readers, "network policy"), clusters.fleet)
 
 
 def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:

@@ -6,13 +6,13 @@ The probes stay as recorded, because none of them uses a peer and port that a ca
 
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from meshproof.analysis.policy.conformance.closed_world import remainder_findings
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import Enforcement
+from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Cni, PolicyRole
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime.clusters import Clusters
@@ -51,7 +51,7 @@ def observe(case):
     roles = tuple(replace(each, namespaces=tuple(each.namespaces)) for each in roles)
     plan = vary(plan, cni=Cni(case.get("cni", plan.cni)), policy=replace(plan.policy, all_roles=roles))
     clusters = {each.name: RecordedApi(recorded, each.name, case) for each in plan.regions}
-    mesh = Clusters(SimpleNamespace(plan=plan, clusters=list(clusters.values())), "cases")
+    mesh = Clusters(Fleet(plan, "cases", tuple(clusters.values()), frozenset()), "cases")
     mesh.cluster = clusters.__getitem__
     read = read_policies(mesh)
     remotes = recorded.remotes if plan.cni is Cni.CILIUM_CLUSTERMESH else read.remotes

@@ -184,10 +184,19 @@ class PolicyPredictor:
             return None
         if flow.source.region in self._unread or flow.target.region in self._unread:
             return None
+        if self._is_out_of_scope(flow.source) or self._is_out_of_scope(flow.target):
+            return None
         key = trial.source, trial.target, trial.protocol, bisect(self._port_boundaries, trial.port)
         if key not in self._cache:
             self._cache[key] = self._decide(flow)
         return self._cache[key]
+
+    def _is_out_of_scope(self, end: Participant) -> bool:
+        """Return whether the policies of a real pod may have been omitted, as for one that started later."""
+        return end.kind is PeerKind.MEMBER and any(
+            scope.region == end.region and scope.omitted_objects and end.namespace not in scope.namespaces
+            for scope in self._policies.scopes
+        )
 
     @cached_property
     def _port_boundaries(self) -> Sequence[int]:

@@ -67,7 +67,7 @@ def test_inventory_survives_failed_list(make_mesh, make_cluster):
         "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.1.10"}],
         "conditions": [{"type": "Ready", "status": "True"}],
     }
-    headless = named("db", {"clusterIP": "None"}, namespace="east")
+    headless = named("db", {"clusterIP": "None"}, namespace="us-east-1")
     dns = named("kube-dns", {"clusterIP": "172.20.0.10", "type": "ClusterIP"}, namespace="kube-system")
     good = make_cluster(
         "us-east-1",
@@ -88,7 +88,7 @@ def test_inventory_survives_failed_list(make_mesh, make_cluster):
     facts = observe_inventory(make_mesh(good, bad), EMPTY)
     assert (facts.nodes[0].internal_ip, facts.nodes[0].ready) == (IPv4Address("10.0.1.10"), True)
     assert facts.nodes[0].label("route-reflector") == "true"
-    assert [pod.name for pod in facts.pods] == ["a"]
+    assert (facts.pods, [len(each.addresses) for each in facts.other_pods]) == ((), [1])
     assert [service.cluster_ip for service in facts.services] == [IPv4Address("172.20.0.10"), None]
     assert [(gap.region, gap.subject) for gap in facts.gaps] == [("us-east-2", "pods")]
 

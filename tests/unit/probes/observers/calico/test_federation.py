@@ -228,8 +228,8 @@ def test_attributes_backends_to_clusters(make_cluster, make_mesh):
     endpoints = [{"addresses": [address]} for address in ("10.10.0.7", "10.11.0.7", "10.11.0.99")]
     endpoints.append({"addresses": ["10.11.0.8"], "conditions": {"ready": False}})
     services = [
-        {"metadata": {"namespace": "app", "name": "front", "annotations": selector}},
-        {"metadata": {"namespace": "app", "name": "other"}},
+        {"metadata": {"namespace": "kube-system", "name": "front", "annotations": selector}},
+        {"metadata": {"namespace": "kube-system", "name": "other"}},
     ]
     east = make_cluster(
         EAST,
@@ -237,14 +237,14 @@ def test_attributes_backends_to_clusters(make_cluster, make_mesh):
             "/api/v1/services": services,
             "/api/v1/pods": [pod("10.10.0.7")],
             "/apis/discovery.k8s.io/v1/endpointslices": [
-                {"metadata": {"namespace": "app", "name": "front-1", "labels": labels}, "endpoints": endpoints}
+                {"metadata": {"namespace": "kube-system", "name": "front-1", "labels": labels}, "endpoints": endpoints}
             ],
         },
     )
     ohio = make_cluster(OHIO, {"/api/v1/services": [], "/api/v1/pods": [pod("10.11.0.7"), pod("10.11.0.8")]})
     (service,), gaps = observe_services(make_mesh(east, ohio))
     assert not gaps
-    assert (service.region, service.namespace, service.name) == (EAST, "app", "front")
+    assert (service.region, service.namespace, service.name) == (EAST, "kube-system", "front")
     assert service.backends == (("", 1), (EAST, 1), (OHIO, 1))
 
 

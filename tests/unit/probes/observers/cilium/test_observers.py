@@ -518,7 +518,7 @@ def test_counts_backends_by_cluster():
     [({}, True), ({"clustermesh-cache-ttl": "0s"}, True), ({"clustermesh-cache-ttl": "1m30s"}, False)],
 )
 def test_cache_ttl(cilium_mesh, make_cluster, settings, keeps):
-    declared = {"namespace": "app", "name": "echo", "annotations": {"service.cilium.io/global": "true"}}
+    declared = {"namespace": "kube-system", "name": "echo", "annotations": {"service.cilium.io/global": "true"}}
     collections = {"/api/v1/services": [{"metadata": declared}], CONFIG: {"data": settings}}
     cluster = make_cluster(EAST, collections, exec_outputs={"cilium-e1": framed(services=command_output("[]"))})
     (service,), gaps = observe_services(cilium_mesh(cluster), {EAST: agent()}, ())
@@ -527,7 +527,7 @@ def test_cache_ttl(cilium_mesh, make_cluster, settings, keeps):
 
 def test_lists_local_service_that_is_global_elsewhere(cilium_mesh, make_cluster):
     def cluster(region, annotations):
-        items = [{"metadata": {"namespace": "app", "name": "echo", "annotations": annotations}}]
+        items = [{"metadata": {"namespace": "kube-system", "name": "echo", "annotations": annotations}}]
         items.append({"metadata": {"namespace": "other", "name": "echo"}})
         outputs = {"cilium-e1": framed(services=command_output("[]"))}
         return make_cluster(region, {"/api/v1/services": items, CONFIG: {"data": {}}}, exec_outputs=outputs)
@@ -535,8 +535,8 @@ def test_lists_local_service_that_is_global_elsewhere(cilium_mesh, make_cluster)
     mesh = cilium_mesh(cluster(EAST, {"service.cilium.io/global": "True"}), cluster(WEST, {}))
     services, gaps = observe_services(mesh, {EAST: agent(), WEST: replace(agent(), region=WEST)}, ())
     assert [(each.region, each.namespace, each.annotated) for each in services] == [
-        (EAST, "app", True),
-        (WEST, "app", False),
+        (EAST, "kube-system", True),
+        (WEST, "kube-system", False),
     ]
     assert not gaps
 

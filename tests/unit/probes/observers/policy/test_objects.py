@@ -62,7 +62,7 @@ OWNER = {"kind": "StatefulSet", "name": "cockroachdb", "controller": True}
 def api_objects():
     template = {"metadata": {"labels": {"app": "cockroachdb", "geography": "us-east-1"}}}
     return {
-        f"{NETWORKING}/networkpolicies": [named("np", {"podSelector": {}}, namespace="web", managedFields=[{}])],
+        f"{NETWORKING}/networkpolicies": [named("np", {"podSelector": {}}, namespace="us-east-1", managedFields=[{}])],
         f"{CRD}/globalnetworkpolicies": [named("gnp", {"selector": "all()"})],
         "/apis/apps/v1/namespaces/us-east-1/statefulsets": [named("cockroachdb", {"template": template})],
         "/api/v1/pods": [
@@ -95,7 +95,7 @@ def test_reads_policies_and_selected_objects(make_mesh, make_cluster, api_object
     cluster.update = lambda path, body, **query: body
     facts = observe_policies(make_mesh(cluster), EMPTY)
     assert [(item.kind, item.api_version, item.namespace) for item in facts.objects] == [
-        ("NetworkPolicy", "networking.k8s.io/v1", "web"),
+        ("NetworkPolicy", "networking.k8s.io/v1", "us-east-1"),
         ("GlobalNetworkPolicy", "crd.projectcalico.org/v1", ""),
     ]
     assert "managedFields" not in facts.objects[0].document
@@ -156,7 +156,7 @@ def test_uses_strict_dry_run(make_mesh, make_cluster):
 
 def test_dry_runs_staged_policies(make_mesh, make_cluster, api_objects):
     api_objects[f"{CRD}/stagedglobalnetworkpolicies"] = [named("coming", {"selector": "all()"})]
-    api_objects[f"{CRD}/stagednetworkpolicies"] = [named("coming", {"selector": "all()"}, namespace="web")]
+    api_objects[f"{CRD}/stagednetworkpolicies"] = [named("coming", {"selector": "all()"}, namespace="us-east-1")]
     cluster = make_cluster("us-east-1", api_objects)
     cluster.update = lambda path, body, **query: body
     facts = observe_policies(make_mesh(cluster), EMPTY)
@@ -205,7 +205,7 @@ def test_network_sets_are_split_by_region(make_mesh, make_cluster):
             {"nets": ["192.168.64.9", "192.168.64.10/32", "10.0.0.0/8", "fd00::/8"]},
             labels={"app": "cockroachdb"},
         ),
-        named("web", {"nets": ["192.168.64.11"]}, labels={"app": "web"}),
+        named("us-east-1", {"nets": ["192.168.64.11"]}, labels={"app": "web"}),
     ]
     cluster = make_cluster("us-east-1", {f"{CRD}/globalnetworksets": sets})
     (view,) = read_network_sets(cluster, make_mesh(cluster).fleet.plan)

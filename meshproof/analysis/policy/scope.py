@@ -1,0 +1,330 @@
+"""Reduce the policy facts to the objects that can affect a declared role, a declared flow or the mesh.
+
+A *subject* is a pod of a role, an end of a flow, a probe pod, or a pod of DNS or the CNI. A policy decides only the
+traffic of the pods that it selects, so one that can select no subject is omitted, whatever its rules are. Of the other
+pods, one is kept for each combination of the remaining selectors that they match.
+
+Omitting a pod hides no undeclared flow: its address then counts as free, and the remainder covers any pod that could
+get a free address.
+"""
+
+import json
+import re
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import product
+from typing import TypeAlias, TypeVar
+
+from meshproof.analysis.policy.calico.cluster_view import ClusterView
+from meshproof.analysis.policy.calico.dead_rules import policy_clusters
+from meshproof.analysis.policy.cilium import parse_cilium_policies
+from meshproof.analysis.policy.cluster_dns import DNS_LABEL, DNS_PORT
+from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
+from meshproof.analysis.policy.identity import Identities
+from meshproof.analysis.policy.kubernetes import KubernetesEngine
+from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, Policy, PolicySnapshot
+from meshproof.analysis.policy.read import POLICY_KINDS, SERVICE_KEYS, snapshot_of
+from meshproof.analysis.policy.selectors.endpoint_labels import network_set_labels, pod_labels
+from meshproof.analysis.policy.selectors.label_selector import matches
+from meshproof.analysis.scope import (
+    OWN_LABEL_PREFIX,
+    declared_roles,
+    is_component,
+    is_declared_service,
+    is_flow_target,
+    is_probe,
+    mesh_namespaces,
+)
+from meshproof.model.facts import Gap, Policies, PolicyEndpoint, PolicyObject, PolicyScope, PolicyService
+from meshproof.model.fleet import Fleet
+from meshproof.model.flows import FlowEnd
+from meshproof.model.formatting import grouped
+from meshproof.model.plan import DATABASE, Plan
+
+T = TypeVar("T")
+Labels: TypeAlias = Mapping[str, str]
+Matcher: TypeAlias = Callable[[Labels], bool]
+
+_NETWORK_SETS = ("NetworkSet", "GlobalNetworkSet")
+_SUBJECT_FIELDS = ("selector", "podSelector", "endpointSelector", "subject")
+_WORD = re.compile(r"[\w.-]+")
+
+
+@dataclass(frozen=True)
+class _Selectors:
+    """The selectors of one policy spec, in the semantics of its engine."""
+
+    policy: Policy
+    subject: Matcher
+    peers: tuple[Matcher, ...]
+
+
+def restrict_policies(policies: Policies, fleet: Fleet) -> Policies:
+    """Return the facts without other teams' objects, which `scopes` counts."""
+    plan = fleet.plan
+    subjects = _subjects(policies, plan)
+    planned = list(_planned_subjects(fleet))
+    namespaces = {(pod.region, pod.namespace) for pod in subjects} | {(pod.cluster, pod.namespace) for pod in planned}
+    candidates = tuple(
+        each
+        for each in policies.objects
+        if not each.namespace or (each.region, each.namespace) in namespaces or each.kind in _NETWORK_SETS
+    )
+    objects = _applicable_objects(replace(policies, objects=candidates, endpoints=subjects), fleet, planned)
+    kept = _with_peers(replace(policies, objects=objects), plan, subjects)
+    kept = _without_unused(kept, namespaces)
+    scopes = tuple(_scopes(policies, kept, namespaces))
+    return replace(kept, scopes=scopes, gaps=tuple(_widened_gaps(policies, scopes)))
+
+
+def _subjects(policies: Policies, plan: Plan) -> tuple[PolicyEndpoint, ...]:
+    roles = declared_roles(plan)
+    addresses = {FlowEnd.parse(flow.target).address for flow in plan.flows} - {""}
+    targets = (
+        each
+        for each in policies.services
+        if is_flow_target(plan, each.namespace, each.name) or str(each.address) in addresses or _serves_dns(each, plan)
+    )
+    named = {*database_pods(plan, policies), *_backends(targets, policies.endpoints)}
+    system = {(region.name, name) for region in plan.regions for name in mesh_namespaces(plan, region.name)}
+    system |= {
+        (pod.region, pod.namespace) for pod in policies.endpoints if pod.host_network and is_component(pod.labels)
+    }
+    database_labels = {(role.key, role.value) for role in roles if role.name == DATABASE}
+    return tuple(
+        pod
+        for pod in policies.endpoints
+        if pod in named
+        or any(map(pod.has_role, roles))
+        or not database_labels.isdisjoint(pod.labels)
+        or is_probe(pod.labels)
+        or ((pod.region, pod.namespace) in system and is_component(pod.labels))
+        or (addresses and str(pod.address) in addresses)
+    )
+
+
+def _serves_dns(service: PolicyService, plan: Plan) -> bool:
+    in_namespace = service.namespace == plan.dns.namespace and any(port == DNS_PORT for _, port, _ in service.ports)
+    return in_namespace or service.address == plan.region(service.region).dns_address
+
+
+def _backends(services: Iterable[PolicyService], pods: Iterable[PolicyEndpoint]) -> Iterator[PolicyEndpoint]:
+    selectors = grouped(((each.region, each.namespace), set(each.selector)) for each in services if each.selector)
+    for pod in pods:
+        if any(selector.issubset(pod.labels) for selector in selectors.get((pod.region, pod.namespace), ())):
+            yield pod
+
+
+def _test_namespaces(fleet: Fleet) -> set[str]:
+    return {fleet.probe_namespace, intent_of(fleet.plan).namespace or fleet.probe_namespace}
+
+
+def _planned_subjects(fleet: Fleet) -> Iterator[Endpoint]:
+    """Yield the subjects that need not exist at this moment: test pods, DNS servers, and a pod of each role."""
+    plan = fleet.plan
+    added = dict(fleet.pod_settings.labels)
+    for region in plan.regions:
+        pod = Endpoint("planned", EndpointKind.POD, region.pod_cidrs[0][-1], region.name, service_account="default")
+        yield replace(pod, namespace=plan.dns.namespace, labels=dict([DNS_LABEL]))
+        for namespace in _test_namespaces(fleet):
+            yield replace(pod, namespace=namespace, labels=added)
+        for role in declared_roles(plan):
+            labels = intent_of(plan).labels(role.name, region.name) if role.name else {}
+            for namespace, extra in product({*role.namespaces, *_test_namespaces(fleet)}, ({}, added)):
+                account = role.service_account or "default"
+                yield replace(pod, namespace=namespace, service_account=account, labels=extra | labels)
+            if role.name == DATABASE:
+                yield planned_pod(plan, region.name)
+
+
+def _applicable_objects(facts: Policies, fleet: Fleet, planned: Sequence[Endpoint]) -> tuple[PolicyObject, ...]:
+    """Omit the policies that select no subject. One that the evaluator cannot parse may select any."""
+    pending = planned[0].address  # a snapshot omits pods without an address
+    pods = tuple(replace(pod, address=pod.address or pending) for pod in facts.endpoints)
+    snapshot = snapshot_of(replace(facts, endpoints=pods), fleet.plan)
+    subjects = grouped((pod.cluster, _labels(snapshot, pod)) for pod in (*planned, *snapshot.endpoints))
+    for host in snapshot.host_endpoints:
+        subjects[host.cluster].append(host.labels)
+    applies: dict[Hashable, bool] = {}
+    for spec in _selectors(snapshot):
+        policy = spec.policy
+        key = policy.cluster, policy.kind, policy.namespace, policy.name
+        selects = any(map(spec.subject, subjects[policy.cluster]))
+        applies[key] = applies.get(key, False) or selects or _is_meant_for_subjects(policy, fleet)
+    return tuple(each for each in facts.objects if applies.get(_policy_key(each), True))
+
+
+def _policy_key(item: PolicyObject) -> Hashable:
+    return item.region, POLICY_KINDS.get((item.api_version.partition("/")[0], item.kind)), item.namespace, item.name
+
+
+def _is_meant_for_subjects(policy: Policy, fleet: Fleet) -> bool:
+    """Return whether a policy is for test pods or nodes, or names a role's label, so that a mistake in it is found."""
+    intent = intent_of(fleet.plan)
+    text = json.dumps([spec.get(field) for spec in policy.specs for field in _SUBJECT_FIELDS])
+    words = set(_WORD.findall(text))
+    return (
+        policy.namespace in _test_namespaces(fleet)
+        or OWN_LABEL_PREFIX in text
+        or any("nodeSelector" in spec for spec in policy.specs)
+        or any(role.key in text and role.value in words for role in intent.roles)
+        or intent.region_label in words
+    )
+
+
+def _with_peers(facts: Policies, plan: Plan, subjects: Sequence[PolicyEndpoint]) -> Policies:
+    """Keep the subjects, and the pods, network sets and Services to which the policies refer."""
+    workloads = _one_per(facts.endpoints, _workload)
+    snapshot = snapshot_of(replace(facts, endpoints=workloads), plan)
+    selectors = [each for spec in _selectors(snapshot) for each in (spec.subject, *spec.peers)]
+    objects = _without_unselected_sets(facts.objects, snapshot, selectors, plan)
+    words = _words(objects)
+    referenced = _referenced_services(facts.services, objects)
+    declared = (each for each in facts.services if is_declared_service(plan, each.namespace, each.name))
+    services = {*referenced, *declared}
+    nodes = _one_per((pod for pod in (*subjects, *facts.endpoints) if pod.host_network), _host)
+    pods = {*subjects, *nodes, *_backends(referenced, facts.endpoints)}
+    representatives = _representatives(snapshot, selectors, subjects, words)
+    return replace(
+        facts,
+        objects=objects,
+        services=tuple(each for each in facts.services if each in services),
+        endpoints=tuple(
+            pod
+            for pod in facts.endpoints
+            if pod in pods or (pod.region, pod.namespace, pod.name) in representatives or str(pod.address) in words
+        ),
+    )
+
+
+def _workload(pod: PolicyEndpoint) -> Hashable:
+    return pod.region, pod.namespace, pod.labels, pod.service_account, pod.ports, pod.host_network, pod.address is None
+
+
+def _host(pod: PolicyEndpoint) -> Hashable:
+    return pod.region, pod.node, pod.address, pod.ipv6_address
+
+
+def _representatives(
+    snapshot: PolicySnapshot, selectors: Sequence[Matcher], subjects: Iterable[PolicyEndpoint], words: set[str]
+) -> set[tuple[str, str, str]]:
+    """Return (region, namespace, name) of one pod of each class that the selectors and named ports tell apart."""
+    known = {(pod.region, pod.namespace, pod.name) for pod in subjects}
+    classes: dict[Hashable, tuple[str, str, str]] = {}
+    for pod in snapshot.endpoints:
+        name = pod.cluster, pod.namespace, pod.name
+        if pod.kind is EndpointKind.POD and name not in known:
+            labels = _labels(snapshot, pod)
+            matched = tuple(selector(labels) for selector in selectors)
+            ports = tuple(port for port in pod.ports if port[0] in words)
+            if any(matched) or ports:
+                classes.setdefault((pod.cluster, matched, ports), name)
+    return set(classes.values())
+
+
+def _without_unselected_sets(
+    objects: Iterable[PolicyObject], snapshot: PolicySnapshot, selectors: Sequence[Matcher], plan: Plan
+) -> tuple[PolicyObject, ...]:
+    """Omit the network sets that match no selector and have no role's label."""
+    selected = {
+        (each.cluster, each.namespace, each.name)
+        for each in snapshot.network_sets
+        if any(selector(network_set_labels(each, snapshot)) for selector in selectors)
+        or any(each.labels.get(role.key) == role.value for role in intent_of(plan).roles)
+    }
+    return tuple(
+        each
+        for each in objects
+        if each.kind not in _NETWORK_SETS or (each.region, each.namespace, each.name) in selected
+    )
+
+
+def _referenced_services(services: Sequence[PolicyService], objects: Iterable[PolicyObject]) -> list[PolicyService]:
+    referring = [each for each in objects if any(key in each.document for key in SERVICE_KEYS)]
+    names = _words(referring)
+    by_label = {each.region for each in referring if '"k8sServiceSelector"' in each.document}
+    return [each for each in services if each.name in names or each.region in by_label]
+
+
+def _without_unused(facts: Policies, namespaces: set[tuple[str, str]]) -> Policies:
+    """Omit the namespaces, ServiceAccounts and dry runs that belong to no remaining object."""
+    words = _words(facts.objects)
+    objects = {(each.region, each.kind, each.namespace, each.name) for each in facts.objects}
+    accounts = {(pod.region, pod.namespace, pod.service_account) for pod in facts.endpoints}
+    used = namespaces | {key[:2] for key in accounts} | {(each.region, each.namespace) for each in facts.objects}
+    # A rule may admit a namespace that has no pods yet.
+    named: dict[Hashable, tuple[str, str]] = {}
+    for each in facts.namespaces:
+        if labels := tuple(label for label in (("", each.name), *each.labels) if label[1] in words):
+            named.setdefault((each.region, labels), (each.region, each.name))
+    used.update(named.values())
+    return replace(
+        facts,
+        namespaces=tuple(each for each in facts.namespaces if (each.region, each.name) in used),
+        accounts=tuple(
+            each
+            for each in facts.accounts
+            if (each.region, each.namespace) in namespaces or (each.region, each.namespace, each.name) in accounts
+        ),
+        admissions=tuple(
+            each for each in facts.admissions if (each.region, each.kind, each.namespace, each.name) in objects
+        ),
+    )
+
+
+def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) -> Iterator[PolicyScope]:
+    objects = Counter(each.region for each in read.objects) - Counter(each.region for each in kept.objects)
+    objects.update({scope.region: scope.omitted_objects for scope in read.scopes})
+    for region, names in grouped(sorted(namespaces)).items():
+        yield PolicyScope(region, tuple(names), omitted_objects=objects[region])
+
+
+def _widened_gaps(policies: Policies, scopes: Iterable[PolicyScope]) -> Iterator[Gap]:
+    """If the subjects are not all known, an omitted policy may select one."""
+    regions = {scope.region for scope in scopes if scope.omitted_objects}
+    unread = set(policies.gaps_in("endpoints", "namespaces", "accounts", "services")) - set(policies.gaps_in("objects"))
+    for gap in policies.gaps:
+        yield replace(gap, parts=(*gap.parts, "objects")) if gap in unread and gap.region in regions else gap
+
+
+def _selectors(snapshot: PolicySnapshot) -> Iterator[_Selectors]:
+    if snapshot.engine is Engine.CALICO:
+        yield from _calico_selectors(replace(snapshot, endpoints=()))
+        return
+    if snapshot.engine is Engine.CILIUM:
+        specs, _ = parse_cilium_policies(snapshot, Identities(snapshot))
+    else:
+        engine = KubernetesEngine(snapshot)
+        specs = (*engine.index.specs, *engine.cluster_policies.specs)
+    for spec in specs:
+        peers = {selector for rule in spec.rules if rule.peers for selector in rule.peers.selectors}
+        yield _Selectors(spec.policy, partial(matches, spec.subject), tuple(partial(matches, each) for each in peers))
+
+
+def _calico_selectors(snapshot: PolicySnapshot) -> Iterator[_Selectors]:
+    tiers = (tier for cluster in policy_clusters(snapshot) for tier in ClusterView(snapshot, cluster).tiers)
+    for policy in (policy for tier in tiers for policy in tier.policies):
+        rules = (rule for rules in policy.rules.values() for rule in rules)
+        ends = (end.selector for rule in rules for end in (rule.source, rule.destination))
+        peers = {each for end in ends for each in (end.included, end.excluded) if each is not None}
+        yield _Selectors(policy.policy, policy.selector.matches, tuple(each.matches for each in peers))
+
+
+def _labels(snapshot: PolicySnapshot, pod: Endpoint) -> Labels:
+    return pod_labels(pod, snapshot) if snapshot.engine is Engine.CALICO else Identities(snapshot).pod_labels(pod)
+
+
+def _words(objects: Iterable[PolicyObject]) -> set[str]:
+    """Return the names, label values and IPv4 addresses that occur in the objects' specs."""
+    documents = (json.loads(each.document) for each in objects)
+    return set(_WORD.findall(json.dumps([(each.get("spec"), each.get("specs")) for each in documents])))
+
+
+def _one_per(items: Iterable[T], key: Callable[[T], Hashable]) -> tuple[T, ...]:
+    """Return the first item for each key."""
+    first: dict[Hashable, T] = {}
+    for item in items:
+        first.setdefault(key(item), item)
+    return tuple(first.values())
