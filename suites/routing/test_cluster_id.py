@@ -69,7 +69,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
         + format_list((_describe_identity(plan, region) for region in plan.regions), limit=8),
         examined=len(observed),
         what="clusters",
-        measured=format_groups((name, value) for value, names in clusters_by_id.items() for name in names),
+        measured=format_groups((name, " ".join(key)) for key, names in clusters_by_id.items() for name in names),
         violations=dict.fromkeys(violations),
         gaps=gap_findings(configuration.gaps) + missing_region_gaps(plan, observed, "its ASN or cluster name and id"),
     )
