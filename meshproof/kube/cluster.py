@@ -161,7 +161,7 @@ class Cluster:
         metadata = body.get("metadata", {})
         if _is_read_only("POST", path, query) or "name" not in metadata or body.get("kind") == "Eviction":
             return self._request("POST", path, query, body)
-        owners = tuple(owner["name"] for owner in metadata.get("ownerReferences", ()))
+        owners = tuple(f"{owner['kind'].lower()}s/{owner['name']}" for owner in metadata.get("ownerReferences", ()))
         with creating(KubeResource(self.region, f"{path}/{metadata['name']}", owners), is_refusal=_is_refusal):
             return self._request("POST", path, query, body)
 

@@ -10,7 +10,7 @@ from meshproof.logs import log
 
 @dataclass(frozen=True)
 class KubeResource:
-    """The object at an API path. `owners` are the names in its ownerReferences."""
+    """The object at an API path. `owners` are its ownerReferences, in the form of `name`."""
 
     region: str
     path: str
@@ -18,8 +18,8 @@ class KubeResource:
 
     @property
     def name(self) -> str:
-        """The name of the object."""
-        return self.path.rpartition("/")[2]
+        """The type and the name, as for kubectl: "pods/a"."""
+        return "/".join(self.path.split("/")[-2:])
 
     def __str__(self) -> str:
         return f"{self.region} {self.path}"

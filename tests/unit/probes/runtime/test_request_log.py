@@ -32,7 +32,7 @@ def run(tmp_path, monkeypatch):
 @pytest.fixture
 def api(make_api):
     with make_api() as double:
-        double.objects = dict.fromkeys((PODS, f"{PODS}/p", SERVICES, f"{SERVICES}/s"), POD)
+        double.objects = dict.fromkeys((PODS, f"{PODS}/p", SERVICES, f"{SERVICES}/p"), POD)
         yield double
 
 
@@ -65,11 +65,11 @@ def test_requests_retries_and_changes_are_logged_without_bodies(run, api, cluste
 
 def test_an_object_is_left_until_it_or_its_owner_is_deleted(api, cluster, left):
     cluster.create(PODS, POD)
-    cluster.create(SERVICES, {"metadata": {"name": "s", "ownerReferences": [{"name": "p"}]}})
+    cluster.create(SERVICES, {"metadata": {"name": "p", "ownerReferences": [{"kind": "Pod", "name": "p"}]}})
     api.responses = {f"{PODS}/p": [(403, {})]}
     with pytest.raises(ApiError):
         cluster.delete(f"{PODS}/p")
-    assert left() == "pods a/p; services a/s"
+    assert left() == "pods a/p; services a/p"
     cluster.delete(f"{PODS}/p")
     assert left() == ""
 
