@@ -7,14 +7,24 @@ from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.plan import Plan
 from meshproof.model.suites import added_suites
 from meshproof.probes.preflight import roles
+from meshproof.probes.runtime.network_policy import network_policies
 from meshproof.probes.runtime.rbac import apply, probe_namespace, rbac_objects
 from meshproof.provision.connection import connected
 
 
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
     """Return the output of `meshproof rbac` with every capability enabled."""
-    fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
+    fleet = _fleet(plan)
     return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region))]
+
+
+def probe_policies(plan: Plan, region: str) -> list[KubeObject]:
+    """Return the network policies of the access manifest, which the probes need under a default deny."""
+    return network_policies(_fleet(plan), region)
+
+
+def _fleet(plan: Plan) -> Fleet:
+    return Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
 
 
 def grant_added_suites(plan: Plan, admin_kubeconfig: Path) -> None:

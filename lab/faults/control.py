@@ -15,6 +15,7 @@ from meshproof.lab import state
 from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.faults.model import CommandOutput, FaultError
 from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.topology import LabTopology
 from meshproof.model.plan import Plan
 from meshproof.polling import poll
 from meshproof.provision.errors import ProvisionError
@@ -51,6 +52,11 @@ class LabControl:
     def pki(self) -> Path:
         """The directory of the lab's keys and certificates."""
         return self._lab.folder.pki
+
+    @property
+    def topology(self) -> LabTopology:
+        """The lab's regions and nodes."""
+        return self._entry.topology
 
     @property
     def plan(self) -> Plan:

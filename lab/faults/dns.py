@@ -19,7 +19,14 @@ from meshproof.lab.faults.steps.node import (
     node_location,
     python,
 )
-from meshproof.lab.faults.steps.objects import EditObject, SyncVolumes, all_of, field_equals, item_paths
+from meshproof.lab.faults.steps.objects import (
+    EditObject,
+    SyncVolumes,
+    all_of,
+    field_equals,
+    item_paths,
+    set_container_fields,
+)
 from meshproof.lab.network.cloud import ANY_SOURCE, UDP
 from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.facts import SecurityRule
@@ -391,6 +398,23 @@ def _nodes_and_replicas(lab: LabTopology) -> Iterator[Fault]:
     ):
         at_server = DropAtServer(second, match)
         yield _fault(name, f"one DNS pod of {second.name} {summary}", requirement, at_server, follows=single_queries)
+    yield _fault(
+        "crash-looping-dns-pod",
+        f"the new DNS pods of {third.name} exit at once, and one old pod still serves",
+        "NET-DNS-004",
+        set_container_fields(third.name, DEPLOYMENT, command=["false"]),
+        confirm=_server_keeps_restarting(third),
+        follows={"NET-DNS-014", "NET-DNS-016"},
+    )
+
+
+def _server_keeps_restarting(region: LabRegion) -> Confirm:
+    def confirm(control: Control) -> bool:
+        pods = (control.get(region.name, _SERVERS) or {})["items"]
+        containers = (each for pod in pods for each in pod["status"].get("containerStatuses", ()))
+        return any(each["restartCount"] > 1 and not each["ready"] for each in containers)
+
+    return confirm
 
 
 def _pod_records(lab: LabTopology) -> Iterator[Fault]:

@@ -35,6 +35,9 @@ from meshproof.provision.lab_options import PolicyPeers
 
 START_TIMEOUT = timedelta(minutes=4)
 
+SCALED_TO_ZERO = "lab.test/scaled-to-zero"
+"""Labels a workload that is meant to have no pods."""
+
 _POLL_INTERVAL = timedelta(milliseconds=500)
 _RESPONSE_TIMEOUT_S = 0.5
 _RTF_REJECT = 0x0200
@@ -136,7 +139,7 @@ def check_workloads(cluster: AdminReader) -> None:
         status = item.get("status", {})
         _check_replicas(cluster, item, status.get("desiredNumberScheduled", 0), status.get("numberReady", 0))
     for kind in ("deployments", "statefulsets"):
-        for item in cluster.items(f"/apis/apps/v1/{kind}"):
+        for item in cluster.items(f"/apis/apps/v1/{kind}?labelSelector=!{SCALED_TO_ZERO}"):
             _check_replicas(cluster, item, item["spec"]["replicas"], item.get("status", {}).get("readyReplicas", 0))
 
 
@@ -144,6 +147,7 @@ def _check_replicas(cluster: AdminReader, workload: dict[str, Any], desired: int
     metadata, status = workload["metadata"], workload.get("status", {})
     name = f"{metadata['namespace']}/{metadata['name']}"
     outdated = status.get("currentRevision") != status.get("updateRevision") or status.get("replicas", 0) > desired
+    outdated |= status.get("updatedNumberScheduled", 0) < status.get("desiredNumberScheduled", 0)
     if outdated or status.get("observedGeneration", math.inf) < metadata.get("generation", 0):
         raise NotReadyError(f"{cluster.region}: {name} is rolling out")
     if not 0 < desired <= ready:

@@ -19,7 +19,7 @@ import tempfile
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
@@ -32,6 +32,8 @@ from meshproof.lab.faults import CATALOGUES, supported_faults
 from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.model import Fault, FaultError, PlantedFault
 from meshproof.lab.faults.steps.database_client import database_health_error
+from meshproof.lab.in_use.events import random_events
+from meshproof.lab.in_use.tenants import add_tenants
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
 from meshproof.lab.tools.trial_selection import read_deselected
@@ -153,7 +155,9 @@ class TrialLab:
         reusable: False after a fault could not be applied or healed, which leaves the lab's state unknown.
     """
 
-    def __init__(self, name: str, scratch: Path, evidence: Path | None = None, *, narrow: bool = False) -> None:
+    def __init__(
+        self, name: str, scratch: Path, evidence: Path | None = None, *, narrow: bool = False, seed: str | None = None
+    ) -> None:
         """Wait for the lab's database, if it has one.
 
         Args:
@@ -161,6 +165,7 @@ class TrialLab:
             scratch: a directory for the runs' output, which the caller removes.
             evidence: where to keep the output of unexpected results; by default in `scratch`.
             narrow: whether a trial runs only the checks of its fault's requirement.
+            seed: if given, the baseline and the trials run during random events.
 
         Raises:
             ProvisionError: there is no such lab.
@@ -175,6 +180,7 @@ class TrialLab:
         self._reports.mkdir(parents=True, exist_ok=True)
         self._evidence = evidence or scratch / EVIDENCE
         self._narrow = narrow
+        self._seed = seed
         # An interrupted trial need not clean up in a lab that is about to be removed.
         self._outlives_run = name != LAB_NAME
         self._await_database()
@@ -232,7 +238,12 @@ class TrialLab:
         Raises:
             FaultError: a requirement failed.
         """
-        run = self.run_suites()
+        if self._seed is None:
+            run = self.run_suites()
+        else:  # an outage would prevent events, and an event would prolong the outage
+            with self._events("baseline"):
+                run = self.run_suites("-m", "not disruptive")
+            self.control.wait_healthy(HEAL_TIMEOUT)
         if run.failing:
             directory = self._save_evidence(run, "baseline", run.failing)
             raise FaultError(f"the baseline run on {self.profile} failed: {run.failing}; see {directory}")
@@ -248,7 +259,8 @@ class TrialLab:
             planted.apply()
             self.reusable = True
             wait_for(lambda: fault.confirm(self.control), CONFIRM_TIMEOUT, f"{fault.name} to take effect")
-            run = self.run_suites(*self._selection(fault), *fault.options)
+            with self._events(fault.name):
+                run = self.run_suites(*self._selection(fault), *fault.options)
         except FaultError as failure:
             error = str(failure)
         except KeyboardInterrupt:
@@ -272,6 +284,10 @@ class TrialLab:
             narrow=self._narrow,
         )
         return self._evaluate(trial, fault, run) if run else trial
+
+    def _events(self, trial: str) -> AbstractContextManager[object]:
+        """Each trial has its own events, whichever trials precede it."""
+        return nullcontext() if self._seed is None else random_events(self.control, f"{self._seed}/{trial}")
 
     def _evaluate(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
         places = run.places(fault.requirement)
@@ -318,12 +334,13 @@ class TrialLab:
         return directory
 
 
-def prove(faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool) -> None:
+def prove(faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool, seed: str | None = None) -> None:
     """Try the pending faults in temporary labs, one at a time.
 
     The faults of a profile share two labs, one with and one without the database. A lab is replaced if a fault could
     not be applied or healed. If it does not start or fails its baseline, its faults are not tried. `narrow` checks only
     each fault's requirement and skips the baseline, so it detects neither false alarms nor uncovered requirements.
+    With a `seed`, the labs have other teams, a default deny and random events.
     """
     for stale in state.all_labs():  # of a run that got SIGKILL
         if stale.state.name.startswith(LAB_PREFIX) and not stale.state.process.alive:
@@ -336,7 +353,9 @@ def prove(faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool) -
         try:
             while queue:
                 with temporary_lab(kind) as name:
-                    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow)
+                    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow, seed=seed)
+                    if seed is not None:
+                        add_tenants(lab.control)
                     if needs_baseline:
                         record.baseline.setdefault(lab.profile, {}).update(lab.run_baseline())
                     needs_baseline = False
@@ -345,9 +364,9 @@ def prove(faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool) -
             print(f"{kind[0]}: {error}", file=sys.stderr, flush=True)
 
 
-def prove_on(name: str, faults: Faults, record: ProofRecord, scratch: Path) -> None:
+def prove_on(name: str, faults: Faults, record: ProofRecord, scratch: Path, *, seed: str | None = None) -> None:
     """Run narrow trials on a running lab, which is left running. Raises FaultError if its state becomes unknown."""
-    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=True)
+    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=True, seed=seed)
     _run_trials(lab, deque(faults[key] for key in record.pending), record)
     if not lab.reusable:
         raise FaultError(f"the state of lab {name} is unknown after the last fault; take it down and start it again")
@@ -370,6 +389,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault; repeatable")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
     parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
+    parser.add_argument("--events", metavar="SEED", help="cause random events; labs that it starts are also in use")
     parser.add_argument("--reports", type=Path, default=REPORTS, metavar="DIR", help="default: reports/")
     parser.add_argument("--resume", action="store_true", help="keep the trials in --reports that have passed")
     parser.add_argument("--list", action="store_true", help="list the faults and exit")
@@ -427,9 +447,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
             if options.lab:
-                prove_on(options.lab, faults, record, Path(scratch))
+                prove_on(options.lab, faults, record, Path(scratch), seed=options.events)
             else:
-                prove(faults, record, Path(scratch), narrow=options.narrow)
+                prove(faults, record, Path(scratch), narrow=options.narrow, seed=options.events)
     except FaultError as error:
         print(error, file=sys.stderr)
         return 1

@@ -4,7 +4,7 @@ The schemas have the fields of Calico's resource reference.
 As the reference environment intends, each cluster has a policy for its own region that allows peers in all regions.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
@@ -17,6 +17,7 @@ from meshproof.provision.lab_options import PolicyPeers
 
 NAME = "crdb-geography-isolation"
 _ORDER = 100
+_DEFAULT_DENY_ORDER = 5000
 
 Schema = Mapping[str, Any]
 
@@ -50,12 +51,6 @@ def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
         "namespaceSelector": f'projectcalico.org/name == "{namespace}"',
         "nets": [str(region.plan.pod_cidr)],
     }
-    local_dns = {
-        "selector": 'k8s-app == "kube-dns"',
-        "namespaceSelector": 'projectcalico.org/name == "kube-system"',
-        "nets": [str(region.plan.pod_cidr)],
-        "ports": [53],
-    }
     spec = {
         "order": _ORDER,
         "selector": f'{_role_selector(plan, DATABASE)} && {plan.region_label} == "{region.name}"',
@@ -65,13 +60,34 @@ def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
             _allow("TCP", {"selector": _role_selector(plan, CLIENT)}, {"ports": ports[CLIENT, DATABASE]}),
         ],
         "egress": [
-            _allow("UDP", {}, local_dns),
-            _allow("TCP", {}, local_dns),
+            *_allow_dns(region),
             _allow("TCP", {}, {"selector": members, "ports": ports[DATABASE, DATABASE]}),
             _allow("TCP", {}, local_dcs | {"ports": ports[DATABASE, DCS_ROLE]}),
         ],
     }
     return cluster_object("GlobalNetworkPolicy", NAME, spec)
+
+
+def default_deny(region: LabRegion, exempt: Sequence[str]) -> KubeObject:
+    """Return a policy that allows only cluster DNS to the pods outside the `exempt` namespaces."""
+    names = ", ".join(f'"{name}"' for name in exempt)
+    spec = {
+        "order": _DEFAULT_DENY_ORDER,
+        "namespaceSelector": f"has(projectcalico.org/name) && projectcalico.org/name not in {{{names}}}",
+        "types": ["Ingress", "Egress"],
+        "egress": _allow_dns(region),
+    }
+    return cluster_object("GlobalNetworkPolicy", "default-deny", spec)
+
+
+def _allow_dns(region: LabRegion) -> list[dict[str, Any]]:
+    local_dns = {
+        "selector": 'k8s-app == "kube-dns"',
+        "namespaceSelector": 'projectcalico.org/name == "kube-system"',
+        "nets": [str(region.plan.pod_cidr)],
+        "ports": [53],
+    }
+    return [_allow("UDP", {}, local_dns), _allow("TCP", {}, local_dns)]
 
 
 def _network_set(topology: LabTopology, other: LabRegion) -> KubeObject:

@@ -3,7 +3,7 @@
 Peer selectors name their namespaces and clusters, because Cilium 1.19 and later defaults to the local cluster.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
@@ -47,6 +47,21 @@ def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject | N
                 {"toEndpoints": [_dns(region)], "toPorts": [{"ports": _DNS_PORTS}]},
                 *_section(plan, plan.policy, region, "to"),
             ],
+        },
+    }
+
+
+def default_deny(region: LabRegion, exempt: Sequence[str]) -> KubeObject:
+    """Return a policy that allows only cluster DNS to the pods outside the `exempt` namespaces."""
+    not_exempt = {"key": NAMESPACE_KEY, "operator": "NotIn", "values": list(exempt)}
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumClusterwideNetworkPolicy",
+        "metadata": {"name": "default-deny"},
+        "spec": {
+            "endpointSelector": {"matchExpressions": [{"key": NAMESPACE_KEY, "operator": "Exists"}, not_exempt]},
+            "ingress": [{}],
+            "egress": [{"toEndpoints": [_dns(region)], "toPorts": [{"ports": _DNS_PORTS}]}],
         },
     }
 

@@ -1,10 +1,11 @@
-"""Control plane faults on any CNI (MESH-CP): a second CNI plugin, forwarding that depends on the control plane."""
+"""Faults on any CNI (MESH-CP): a second plugin, a stuck rollout, forwarding that needs the control plane."""
 
 from collections.abc import Iterator
 
 from meshproof.lab.calico.control_plane import TYPHA_HEALTH_PORT
 from meshproof.lab.faults.model import Fault
 from meshproof.lab.faults.steps.node import FillEndpointMap, add_link, stop_forwarding, while_down
+from meshproof.lab.faults.steps.objects import CNI_AGENTS, all_of, field_equals, set_container_fields
 from meshproof.lab.topology import LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
@@ -20,6 +21,18 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.CONTROL,
         requirement="MESH-CP-017",
         steps=(add_link(node, "flannel.1", "type vxlan id 1 dev eth0 dstport 8471"),),
+    )
+    agents = CNI_AGENTS[lab.cni]
+    yield Fault(
+        name="stuck-cni-rollout",
+        summary=f"a rollout of the CNI's agents in {region.name} stops at its first pod, which never becomes Ready",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-001",
+        steps=(set_container_fields(region.name, agents, readinessProbe={"exec": {"command": ["false"]}}),),
+        confirm=all_of(
+            field_equals(region.name, agents, ("status", "updatedNumberScheduled"), 1),
+            field_equals(region.name, agents, ("status", "numberUnavailable"), 1),
+        ),
     )
     # Typha runs on that node. Security groups drop its health port between nodes, and a timeout is not a refusal.
     servers, port = ((node,), TYPHA_HEALTH_PORT) if lab.cni is Cni.CALICO_BGP else (region.nodes, region.kvstore_port)

@@ -9,10 +9,15 @@ from meshproof.lab.cluster.manifests import PAUSE_IMAGE
 from meshproof.lab.faults.model import Confirm, Control, Create, FaultError, Patch, Step
 from meshproof.lab.faults.steps.node import node_path
 from meshproof.lab.topology import LabNode
+from meshproof.model.plan import Cni
 from meshproof.model.quantity import parse_quantity
 
 PODS = "/api/v1/namespaces/default/pods"
 SERVICES = "/api/v1/namespaces/kube-system/services"
+CNI_AGENTS = {
+    Cni.CALICO_BGP: "/apis/apps/v1/namespaces/calico-system/daemonsets/calico-node",
+    Cni.CILIUM_CLUSTERMESH: "/apis/apps/v1/namespaces/kube-system/daemonsets/cilium",
+}
 
 
 def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> Confirm:
@@ -131,6 +136,11 @@ def set_image_tag(region: str, path: str, tag: str) -> EditObject:
         return {"image": f"{container['image'].rpartition(':')[0]}:{tag}"}
 
     return EditObject(region, path, lambda workload: _patch_containers(workload, change))
+
+
+def set_container_fields(region: str, path: str, **fields: Any) -> EditObject:
+    """Return a step that replaces fields in all containers of a workload."""
+    return EditObject(region, path, lambda workload: _patch_containers(workload, lambda _container: fields))
 
 
 def remove_options(region: str, path: str, name: str, *options: str) -> EditObject:

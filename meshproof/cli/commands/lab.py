@@ -4,11 +4,14 @@ import json
 import os
 import re
 import shutil
+import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -27,6 +30,9 @@ from meshproof.provision.lab_options import (
     PolicyPeers,
 )
 from meshproof.provision.provider import LAB
+
+if TYPE_CHECKING:
+    from meshproof.lab.faults.control import LabControl
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _PROFILES = [f"{LAB}:{name}" for name in TOPOLOGIES]
@@ -155,6 +161,55 @@ def shell(name: str, target: str) -> None:
     """Open a shell on a node or router, or in a pod's network."""
     argv = LabAccess(state.find_lab(name)).command(target, ["env", f"PS1={name} {target} # ", "bash", "--norc", "-i"])
     os.execvpe(argv[0], argv, environment())  # noqa: S606
+
+
+@lab.command("in-use")
+@click.argument("name")
+@click.argument("mode", type=click.Choice(["on", "off"]))
+def in_use(name: str, mode: str) -> None:
+    """Add or remove other teams' workloads and policies, and a default deny."""
+    from meshproof.lab.in_use.tenants import add_tenants, remove_tenants
+
+    with _control(name) as control:
+        if mode == "on":
+            add_tenants(control)
+        else:
+            remove_tenants(control)
+
+
+@lab.command()
+@click.argument("name")
+@click.option("--seed", default="1", help="Determines the events, their regions and their times.")
+@click.argument("command", nargs=-1, required=True, metavar="-- COMMAND...")
+def events(name: str, seed: str, command: tuple[str, ...]) -> None:
+    """Cause random evictions, rollouts and restarts while a command runs on this machine.
+
+    Then list the events, wait until the lab is healthy, and exit with the command's exit code.
+    """
+    from meshproof.lab.in_use.events import random_events
+    from meshproof.lab.in_use.tenants import SETTLE_TIMEOUT
+
+    if not shutil.which(command[0]):
+        raise ProvisionError("no such program", where=command[0], remedy="give its path, or add it to $PATH")
+    with _control(name) as control:
+        # Unlike `subprocess.run`, this does not kill a command that is cleaning up after Ctrl-C.
+        with random_events(control, seed) as lines, subprocess.Popen(command) as process:
+            code = process.wait()
+        click.echo("\n".join(lines), err=True)
+        control.wait_healthy(SETTLE_TIMEOUT)
+    sys.exit(code if code >= 0 else 128 - code)
+
+
+@contextmanager
+def _control(name: str) -> Iterator["LabControl"]:
+    """Yield administrative access to a lab, and report its errors without a traceback."""
+    from meshproof.lab.faults.control import LabControl
+    from meshproof.lab.faults.model import FaultError
+
+    try:
+        yield LabControl(name)
+    except FaultError as error:
+        raise ProvisionError(str(error), where=name) from None
 
 
 def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:

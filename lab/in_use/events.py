@@ -1,0 +1,220 @@
+"""Cause seeded random events in a running lab: evictions, rollouts, client churn and a restart of an API server.
+
+A seed determines the events, their regions and their times. The pod that an eviction hits also depends on which exist.
+"""
+
+import heapq
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from itertools import count
+from random import Random
+from typing import Protocol
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.labels import RUN
+from meshproof.lab.cluster.manifests import kube_object
+from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.model import Control, FaultError
+from meshproof.lab.faults.steps.node import in_node, node_location
+from meshproof.lab.faults.steps.objects import CNI_AGENTS
+from meshproof.lab.in_use.tenants import SHOP, WEB, has_tenants, idle_pod_spec, require_simulated_cni
+from meshproof.lab.kube.objects import is_ready
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.plan import CLIENT, PolicyPlan
+from meshproof.polling import poll
+
+LOG = "events.log"
+"""In the lab's log directory."""
+
+INTERVAL_S = (4.0, 12.0)
+"""The range of the time between two events, apart from client churn."""
+
+CLIENT_INTERVAL_S = 10.0
+
+RETRY_TIMEOUT = timedelta(seconds=60)
+"""How long an event waits for its API server, or for a pod to evict."""
+
+_CLIENT_POD = "short-lived-client"
+_KILL_API_SERVER = "kill -KILL $(grep -lsx kube-apiserver /proc/[0-9]*/comm | cut -d/ -f3)"
+
+
+class Action(Protocol):
+    """An ordinary change to a cluster, from which it recovers by itself."""
+
+    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+        """Start the change and describe it. Raises FaultError if it is not possible now."""
+
+
+@dataclass(frozen=True)
+class Evict:
+    """Evict one of the Ready pods that match a label selector."""
+
+    selector: str
+
+    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+        """Use the Eviction API, as a drain does."""
+        pods = (control.get(region.name, f"/api/v1/pods?labelSelector={self.selector}") or {})["items"]
+        ready = [pod["metadata"] for pod in pods if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
+        if not ready:
+            raise FaultError(f"no Ready pod matches {self.selector}")
+        pod = random.choice(ready)
+        eviction = kube_object("policy/v1", "Eviction", pod["name"], pod["namespace"])
+        control.create(region.name, f"/api/v1/namespaces/{pod['namespace']}/pods/{pod['name']}/eviction", eviction)
+        return f"evicted pod {pod['namespace']}/{pod['name']}"
+
+
+@dataclass(frozen=True)
+class RollOut:
+    """Replace the pods of the workload at an API path."""
+
+    path: str
+
+    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+        """Annotate the pod template, as `kubectl rollout restart` does."""
+        annotations = {"kubectl.kubernetes.io/restartedAt": datetime.now(UTC).isoformat()}
+        control.patch(region.name, self.path, {"spec": {"template": {"metadata": {"annotations": annotations}}}})
+        return f"started a rollout of {self.path.partition('/namespaces/')[2]}"
+
+
+@dataclass(frozen=True)
+class RestartApiServer:
+    """Restart a cluster's only API server."""
+
+    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+        """Kill it in its node's PID namespace. The kubelet starts it again."""
+        node = region.nodes[0]
+        control.run(node_location(node), in_node(node, "sh", "-c", _KILL_API_SERVER))
+        return "restarted kube-apiserver"
+
+
+@dataclass(frozen=True)
+class ChurnClient:
+    """Create or delete a pod that has the label of the database's clients."""
+
+    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+        """Delete the pod if it exists, and otherwise create it."""
+        path = _client_path(control, region)
+        if control.get(region.name, path):
+            control.delete(region.name, path)
+            return f"deleted pod {_CLIENT_POD}"
+        role = (control.plan.policy or PolicyPlan()).role(CLIENT)
+        pod = kube_object("v1", "Pod", _CLIENT_POD, labels={role.key: role.value}, spec=idle_pod_spec())
+        control.create(region.name, path.rpartition("/")[0], pod)
+        return f"created pod {_CLIENT_POD}"
+
+
+_ON_TENANTS = (Evict(f"app={WEB}"), RollOut(f"/apis/apps/v1/namespaces/{SHOP}/deployments/{WEB}"))
+
+
+@dataclass(frozen=True)
+class Event:
+    """An action that is due `at` seconds after the start."""
+
+    at: float
+    region: LabRegion
+    action: Action
+
+
+def schedule(topology: LabTopology, seed: str) -> Iterator[Event]:
+    """Return the endless sequence of events for a seed, in order of time."""
+    random = Random(seed)  # noqa: S311 - must be reproducible
+    region = random.choice(topology.regions)
+    times = count(random.uniform(0, CLIENT_INTERVAL_S), CLIENT_INTERVAL_S)
+    client_churn = (Event(at, region, ChurnClient()) for at in times)
+    return heapq.merge(client_churn, _rounds(topology, random), key=lambda event: event.at)
+
+
+def _rounds(topology: LabTopology, random: Random) -> Iterator[Event]:
+    """Yield each action once per round, so that a short run sees all. Only the first round restarts an API server."""
+    recurring: list[Action] = [
+        Evict(RUN),
+        Evict("k8s-app=kube-dns"),
+        RollOut("/apis/apps/v1/namespaces/kube-system/deployments/coredns"),
+        RollOut(CNI_AGENTS[topology.cni]),
+        *_ON_TENANTS,
+    ]
+    actions: list[Action] = [*recurring, RestartApiServer()]
+    at = 0.0
+    while True:
+        for action in random.sample(actions, len(actions)):
+            at += random.uniform(*INTERVAL_S)
+            yield Event(at, random.choice(topology.regions), action)
+        actions = recurring
+
+
+@contextmanager
+def random_events(control: LabControl, seed: str) -> Iterator[list[str]]:
+    """Cause the events of a seed during the block. Rollouts may still be in progress afterwards.
+
+    Yields:
+        A growing list with the line "TIME seed SEED +SECONDS s REGION: WHAT" for each event. `LOG` gets the same lines.
+
+    Raises:
+        FaultError: the lab has another CNI, or an API server is down at the start or stays down at the end.
+    """
+    require_simulated_cni(control.topology)
+    runner = _EventRunner(control, seed)
+    with ThreadPoolExecutor(1, thread_name_prefix="events") as thread:
+        running = thread.submit(runner.run)
+        try:
+            yield runner.lines
+        finally:
+            runner.stopped.set()
+    running.result()
+
+
+class _EventRunner:
+    """Applies and logs one event at a time. One that has to wait postpones the following ones."""
+
+    def __init__(self, control: LabControl, seed: str) -> None:
+        self.lines: list[str] = []
+        self.stopped = threading.Event()
+        self._control = control
+        self._seed = seed
+        self._skipped = () if has_tenants(control) else _ON_TENANTS
+        self._started = time.monotonic()
+
+    def run(self) -> None:
+        previous = 0.0
+        for event in schedule(self._control.topology, self._seed):
+            if self.stopped.wait(event.at - previous):
+                break
+            previous = event.at
+            if event.action not in self._skipped:
+                self._log(event.region, self._apply(event))
+        poll(
+            self._delete_clients,
+            until=lambda _: True,
+            within=RETRY_TIMEOUT,
+            transient=lambda error: isinstance(error, FaultError),
+        )
+
+    def _apply(self, event: Event) -> str:
+        try:
+            return poll(
+                lambda: event.action.apply(self._control, event.region, Random(event.at)),  # noqa: S311
+                within=RETRY_TIMEOUT,
+                transient=lambda error: isinstance(error, FaultError) and not self.stopped.is_set(),
+            )
+        except FaultError as error:
+            return f"skipped {event.action}: {error}"
+
+    def _delete_clients(self) -> None:
+        for region in self._control.topology.regions:
+            self._control.delete(region.name, _client_path(self._control, region))
+
+    def _log(self, region: LabRegion, what: str) -> None:
+        now = datetime.now(UTC).isoformat(timespec="milliseconds")
+        line = f"{now} seed {self._seed} +{time.monotonic() - self._started:.1f} s {region.name}: {what}"
+        self.lines.append(line)
+        with (self._control.folder.logs / LOG).open("a") as log:
+            log.write(f"{line}\n")
+
+
+def _client_path(control: Control, region: LabRegion) -> str:
+    return f"/api/v1/namespaces/{database_of(control.plan).namespace(region.name)}/pods/{_CLIENT_POD}"
