@@ -157,7 +157,7 @@ class LiveSource:
         self._up = None
 
     def _find_leftovers(self, run: Run, fleet: Fleet | None) -> None:
-        if fleet is None or _is_deleted(fleet):
+        if fleet is None or _is_deleted(fleet) or self.provider.failure(fleet):
             return
         events = read_events(run, ResourceEvent)
         self._leftovers = list(leftover_databases(events))
