@@ -3,11 +3,15 @@
 Hypothesis has no deadlines, and the same examples in every run. Set HYPOTHESIS_PROFILE=search for new ones.
 """
 
+import gc
 import os
+import sys
 import time
 
 import pytest
 from hypothesis import HealthCheck, settings
+
+from tests.fork_server import fork_server
 
 pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab"]
 collect_ignore = ["clouds"]  # make test-clouds
@@ -28,6 +32,25 @@ def pytest_itemcollected(item):
         item.add_marker("needs_root")  # the fixture `home` explains why a lab cannot start
     elif item.get_closest_marker("needs_root") and os.geteuid() != 0:
         item.add_marker(pytest.mark.skip(reason="needs root"))
+
+
+def pytest_collection_finish():
+    gc.freeze()  # the tests and their modules live until exit; spare the collector from scanning them repeatedly
+
+
+@pytest.fixture(scope="session")
+def fork_client():
+    if sys.platform != "linux":
+        yield sys.executable
+        return
+    with fork_server() as client:
+        yield client
+
+
+@pytest.fixture
+def fast_python(fork_client, monkeypatch):
+    """Make `sys.executable` start meshproof, pytest and its workers without their imports. See fork_server.py."""
+    monkeypatch.setattr(sys, "executable", fork_client)
 
 
 @pytest.fixture

@@ -13,6 +13,8 @@ from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
 from tests.stored_verdicts import assert_stored_verdicts
 
+pytestmark = pytest.mark.usefixtures("fast_python")
+
 
 def test_names_the_rejected_route(tmp_path):
     command = [sys.executable, "-m", "meshproof", "demo", f"--reports={tmp_path}"]

@@ -4,7 +4,6 @@ import hashlib
 import json
 import shutil
 import subprocess
-import sys
 
 import pytest
 
@@ -23,7 +22,7 @@ MARKUP = "<img src=http://127.0.0.1:1/injected>"
 
 
 @pytest.fixture(scope="module")
-def original(tmp_path_factory, pytestconfig):
+def original(tmp_path_factory, pytestconfig, fork_client):
     """A replay in which a pod with markup in its name violates NET-ADDR-006."""
     folder = tmp_path_factory.mktemp("original")
     recording = shutil.copytree(pytestconfig.rootpath / "tests/recordings/aws-calico", folder / "recording")
@@ -32,7 +31,7 @@ def original(tmp_path_factory, pytestconfig):
         next(pod for pod in inventory["pods"] if not pod["host_network"]).update(name=MARKUP, ip="203.0.113.9")
 
     edit(recording / "facts/inventory.json.gz", misaddress)
-    command = [sys.executable, "-m", "pytest", "suites/addressing", f"--replay={recording}", f"--reports={folder}"]
+    command = [fork_client, "-m", "pytest", "suites/addressing", f"--replay={recording}", f"--reports={folder}"]
     assert subprocess.run(command, cwd=pytestconfig.rootpath).returncode == 1
     return folder / "latest"
 
