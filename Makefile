@@ -10,6 +10,8 @@ AS_ROOT := .ci/as-root.sh
 LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --annotation-style line \
 	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
+# One more than there are cores, because some tests wait for the kernel's timers.
+WORKERS ?= $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1))
 # Always cache bytecode: otherwise every run recompiles all its imports.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -48,7 +50,7 @@ verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD 
 
 test: ## Run the tests that need neither Kubernetes nor root
 	@.ci/setup.sh --test
-	@$(PYTEST) $(TESTS) --ignore tests/lab -m 'not needs_root' -n auto $(ARGS)
+	@$(PYTEST) $(TESTS) --ignore tests/lab -m 'not needs_root' -n $(WORKERS) --dist worksteal $(ARGS)
 
 test-lab: ## Run the other tests, as root: labs, a sample of the faults, and the README's commands
 	@.ci/setup.sh --all

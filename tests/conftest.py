@@ -10,6 +10,7 @@ import time
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.fork_server import fork_server
 
@@ -21,6 +22,10 @@ settings.register_profile(
 )
 settings.register_profile("search", settings.get_profile("deterministic"), derandomize=False, max_examples=2000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "deterministic"))
+if "HYPOTHESIS_PROFILE" not in os.environ:
+    # Hypothesis also draws constants from the source of all imported modules, and has no setting for that. It takes
+    # seconds, and makes the examples depend on which other tests were collected.
+    providers._get_local_constants = lambda: providers._local_constants
 
 
 def pytest_configure(config):

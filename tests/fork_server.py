@@ -18,7 +18,7 @@ import sys
 import threading
 import traceback
 from contextlib import contextmanager, suppress
-from importlib import import_module
+from importlib import import_module, metadata
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -54,8 +54,11 @@ def preload():
     """Import what the plugins import. pytest must import the plugins themselves, to rewrite their assertions."""
     from meshproof.fixtures.plugin import pytest_plugins
     from meshproof.model.catalogue import load_catalogue
+    from tests import nested_runs
 
-    for name in (*pytest_plugins, "meshproof.reporting.html.page", "pdb"):
+    nested_runs.preload()
+    metadata.distributions = nested_runs.plugin_distributions
+    for name in (*pytest_plugins, "pdb"):
         import_module(name)
     for name in list(sys.modules):
         if name.startswith(("meshproof.fixtures", "xdist", "pytest_timeout")):

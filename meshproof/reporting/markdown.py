@@ -2,12 +2,17 @@
 
 import re
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from meshproof.model.formatting import escape_controls
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.status import header_fields
 from meshproof.storage.evidence import EvidenceRecord
+
+if TYPE_CHECKING:
+    from jinja2 import Environment
 
 EVIDENCE_FOLDER = "evidence"
 """The directory with one subdirectory of evidence per check."""
@@ -23,7 +28,8 @@ def render_summary(run: FinishedRun) -> str:
     return _render("summary.md.j2", run)
 
 
-def _render(template: str, run: FinishedRun) -> str:
+@cache
+def _environment() -> "Environment":
     from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
     environment = Environment(
@@ -34,7 +40,12 @@ def _render(template: str, run: FinishedRun) -> str:
         lstrip_blocks=True,
     )
     environment.filters |= {"cell": _cell, "links": _links, "literal": _literal}
-    page = environment.get_template(template).render(
+    return environment
+
+
+def _render(name: str, run: FinishedRun) -> str:
+    template = _environment().get_template(name)
+    page = template.render(
         **dict(run.compliance),
         compliance=run.compliance,
         header=header_fields(run.compliance),

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import secrets
 import subprocess
 import sys
@@ -10,15 +11,18 @@ from datetime import timedelta
 
 import pytest
 from aiohttp import WSMsgType, web
+from tenacity import wait_none
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError
 from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
+from meshproof.probes.runtime.agent_bundle import COMMAND, agent_program
 from meshproof.probes.runtime.agent_client import run_agent
 from meshproof.probes.runtime.clusters import Clusters
 from tests.topologies import aws_calico
+from tests.unit.probes.forking_agent import run_request
 
 WITHIN = timedelta(seconds=10)
 
@@ -45,6 +49,28 @@ class LocalPod:
         options = {"timeout": 2.0, **options}
         run = self.run({"op": "probe", "batches": [{"kind": kind, "targets": list(targets), **options}]}, within=within)
         return rows(run.operations[0]["batches"][0])
+
+
+class ForkingPod(LocalPod):
+    """Forks the agent instead of starting it for each request. The tests of the agent itself use `LocalPod`."""
+
+    def exec(self, namespace, pod, command, *, stdin=b"", **options):
+        if command != COMMAND or not stdin.startswith(agent_program()):
+            return super().exec(namespace, pod, command, stdin=stdin, **options)
+        self.execs += 1
+        return run_request(self.prefix, stdin.removeprefix(agent_program()))
+
+
+@pytest.fixture(autouse=True)
+def no_system_certificates(monkeypatch):
+    """Each client of an API server without TLS would parse them all."""
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
+
+
+@pytest.fixture
+def no_backoff(monkeypatch):
+    """Repeat failed requests at once."""
+    monkeypatch.setattr("meshproof.kube.retries.BACKOFF", wait_none())
 
 
 def rows(batch):
@@ -227,7 +253,7 @@ class RecordedCluster:
         self.denied = set()
         self.denied_in = set()  # with the namespace
         self.policy = RequestPolicy()
-        self.local = LocalPod()
+        self.local = ForkingPod()
 
     def get(self, path, **query):
         if path == "/apis":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import cache
 from ipaddress import IPv4Address
 
 from meshproof.analysis.dns.zones import zone_of
@@ -64,6 +65,7 @@ def replicas(lab: LabTopology) -> int:
     return lab.plan.database.replicas
 
 
+@cache
 def perfect_dns(lab: LabTopology) -> Dns:
     """Return DNS facts that meet every requirement."""
     responses: list[DnsResponse] = []

@@ -203,6 +203,7 @@ def test_reports_connection_refused(tunnels, listener):
     assert dialer.failure() == ""
 
 
+@pytest.mark.usefixtures("no_backoff")
 def test_reports_rejected_exec(tunnels, api):
     api.exec_status = 500
     dialer = tunnels()

@@ -31,6 +31,7 @@ from meshproof.suites.policy.test_denied import (
 from meshproof.suites.reachability.test_matrix import check_between_clusters, check_each_family
 from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.conformance.test_ipv6 import CIDRS, PLAN, POLICIES, ipv6_of
+from tests.unit.probes.conftest import ForkingPod
 
 UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
 # A dependency is probed in its real pods only.
@@ -72,9 +73,9 @@ def router():
 
 
 @pytest.fixture
-def mesh(router, make_mesh, make_cluster, make_pod):
+def mesh(router, make_mesh, make_cluster):
     def execute(namespace, pod, command, **options):
-        return make_pod(*router, "ip", "netns", "exec", pod).exec(namespace, pod, command, **options)
+        return ForkingPod(*router, "ip", "netns", "exec", pod).exec(namespace, pod, command, **options)
 
     clusters = [make_cluster(region) for region in world.REGIONS]
     for cluster in clusters:
@@ -129,7 +130,7 @@ def test_pod_without_ipv6_is_inconclusive(mesh):
 
 
 def test_fragments_on_a_jumbo_path(router, make_pod):
-    source = make_pod(*router, "ip", "netns", "exec", CLIENTS[0].name)
+    source = ForkingPod(*router, "ip", "netns", "exec", CLIENTS[0].name)
     set_rules(router, "udp dport 9 exthdr frag missing drop")
     (row,) = source.probe("udp-fragments", [str(CLIENTS[1].ipv6_address), 9, ""])
     assert row["outcome"] == "refused"

@@ -116,6 +116,7 @@ def test_nonzero_exit(api, cluster):
         agent(cluster)
 
 
+@pytest.mark.usefixtures("no_backoff")
 def test_retries_stream_without_status(api, cluster):
     attempts = []
 
@@ -130,6 +131,7 @@ def test_retries_stream_without_status(api, cluster):
     assert agent(cluster).retries == 2
 
 
+@pytest.mark.usefixtures("no_backoff")
 def test_fails_after_retries(api, cluster):
     async def behave(socket):
         await socket.send_bytes(b"\x01half a res")
@@ -241,12 +243,14 @@ def test_watch_resumes_until_version_expires(api, cluster):
 
 
 @pytest.mark.parametrize("response", [(302, {}), (200, [])])
+@pytest.mark.usefixtures("no_backoff")
 def test_rejects_redirect_and_non_object_body(api, cluster, response):
     api.responses["/api/v1/nodes"] = [response] * 4
     with pytest.raises(ApiError):
         cluster.items("/api/v1/nodes")
 
 
+@pytest.mark.usefixtures("no_backoff")
 def test_retries_transient_errors(api, cluster):
     api.objects["/api/v1/nodes"] = {"items": []}
     api.responses["/api/v1/nodes"] = [(503, {"message": "busy"}), (429, {"message": "slow down"})]

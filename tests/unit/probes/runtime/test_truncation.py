@@ -69,6 +69,7 @@ def read_log(cluster, last, lines):
 
 
 @pytest.mark.parametrize("lines", [[], LOG[:1], LOG[:2], [*LOG[:2], LOG[2][:-2]]])
+@pytest.mark.usefixtures("no_backoff")
 def test_truncated_log_is_an_error(cluster, lines):
     with pytest.raises(ApiError, match="truncated"):
         read_log(cluster, LOG[2], lines)
@@ -88,6 +89,7 @@ def test_take_counters_is_not_retried(api, cluster):
 
 
 @pytest.mark.parametrize("second", ["", "the relay ended"])
+@pytest.mark.usefixtures("no_backoff")
 def test_database_facts_from_a_failed_tunnel_are_discarded(monkeypatch, second):
     facts, mesh = [Database(str(number)) for number in range(ATTEMPTS)], MagicMock()
     mesh.cluster().policy = RequestPolicy()

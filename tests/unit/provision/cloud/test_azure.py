@@ -29,7 +29,7 @@ FLEET = Fleet(
 ADMIN_CIDR = "198.51.100.20/32"
 NETWORK = "/subscriptions/00000000-0000-0000-0000-0000000000aa/resourceGroups/mesh/providers/Microsoft.Network"
 
-AZ = f"""#!{sys.executable}
+AZ = f"""#!{sys.executable} -IS
 import json, pathlib, subprocess, sys
 
 folder = pathlib.Path(__file__).parent

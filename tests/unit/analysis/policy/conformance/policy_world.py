@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from functools import cache
 from ipaddress import IPv4Network
 
 from meshproof.lab.topology import DCS_ROLE
@@ -137,6 +138,7 @@ def _sweeps():
         yield PortSweep(role(source), role(target), "TCP", 1, 65535, (CONSOLE, SQL))
 
 
+@cache
 def enforcement():
     """Return probe results that match the intent."""
     return Enforcement(PARTICIPANTS, tuple(_trials()), tuple(_sweeps()))
@@ -212,6 +214,7 @@ def _endpoints():
             )
 
 
+@cache
 def policies():
     """Return policies that match the intent, with federated remote endpoints."""
     objects = tuple(policy_object(region) for region in REGIONS)

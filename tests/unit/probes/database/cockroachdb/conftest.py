@@ -1,7 +1,6 @@
 """Serve the fake CockroachDB cluster over TLS on loopback: an SQL server per region and an HTTP server per pod."""
 
 import ssl
-import threading
 from contextlib import contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -9,7 +8,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.probes.database.cockroachdb.adapter import CockroachDB
@@ -17,7 +15,7 @@ from meshproof.probes.database.members import MemberCache
 from meshproof.provision.pki import CertificateAuthority, node_certificate_sans
 from tests.topologies import aws_calico
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
-from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port
+from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port, start_server, stop_server
 
 NODE_USAGES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 VERIFIER = "verifier"
@@ -82,6 +80,7 @@ def certificates(tmp_path_factory, plan):
         context.load_cert_chain(pair.certificate, pair.key)
         context.load_verify_locations(ca.certificate_file)
         context.verify_mode = ssl.CERT_OPTIONAL
+        context.num_tickets = 0  # no client resumes a session, and each ticket parses its certificate again
     return contexts, login(ca, "root", folder), login(ca, VERIFIER, folder)
 
 
@@ -116,12 +115,13 @@ def served(cluster, certificates):
                 ("127.0.0.1", 0), partial(ConsoleHandler, partial(cluster.page, region, ordinal))
             )
             console.socket = contexts[region].wrap_socket(console.socket, server_side=True)
-            threading.Thread(target=console.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
+            start_server(console)
             running.append(console)
             pod = f"cockroachdb-{ordinal}.cockroachdb.{region}.svc.cluster.local"
             ports[pod, 8080], ports[pod, 26257] = console.server_port, sql.port
     yield ports
-    map_concurrently(lambda server: (server.shutdown(), server.server_close()), running)
+    for server in running:
+        stop_server(server)
 
 
 @pytest.fixture

@@ -74,15 +74,31 @@ class WireDouble(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), _SessionHandler)
         self.context, self.execute, self.logins, self.secure = context, execute, logins or {}, secure
         self.admit = admit
-        threading.Thread(target=self.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
+        start_server(self)
 
     @property
     def port(self) -> int:
         return self.server_address[1]
 
     def close(self) -> None:
-        self.shutdown()
-        self.server_close()
+        stop_server(self)
+
+
+def start_server(server):
+    """Accept connections in a thread. `serve_forever` would poll, and delay the end of each test."""
+
+    def accept():
+        while server.fileno() != -1:
+            with suppress(OSError):  # a failed handshake, or `stop_server`
+                server.process_request(*server.get_request())
+
+    threading.Thread(target=accept, daemon=True).start()
+
+
+def stop_server(server):
+    with suppress(OSError):  # already stopped
+        server.socket.shutdown(socket.SHUT_RDWR)
+    server.server_close()
 
 
 class _SessionHandler(socketserver.BaseRequestHandler):
