@@ -15,6 +15,7 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
+from meshproof.gathering.probe_denial import ProbeDenial
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
 from meshproof.model.changes import Dependency
@@ -72,6 +73,7 @@ class LiveSource:
         self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
         self._config = environment
         self._keep = keep
+        self._denial = ProbeDenial()
         self._disruption = disruption
         self._port_scan = port_scan
         self._outage_time = outage_time
@@ -197,7 +199,7 @@ class LiveSource:
             run, self.clusters(run, fleet), self.intact_probe_set(run, fleet), partitions
         )
         if reason and family == "database":
-            raise RequirementInconclusive(reason)
+            raise RequirementInconclusive(self.probe_denial(run, fleet) or reason)
 
     def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
         """Bring the probe pods up to date, and have the database waited for again."""
@@ -214,6 +216,10 @@ class LiveSource:
             if family in ("enforcement", "flows") and uses_every_node(probe_set):
                 stack.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
             return observe(family, self.clusters(run, fleet), probe_set)
+
+    def probe_denial(self, run: Run, fleet: Fleet) -> str:
+        """Return the network policy that now denies the probes, or ""."""
+        return self._denial.reason(self.clusters(run, fleet))
 
     def clusters(self, run: Run, fleet: Fleet) -> Clusters:
         """Return this process's cluster clients."""

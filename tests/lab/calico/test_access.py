@@ -283,3 +283,28 @@ def test_a_lab_grants_the_rules_of_an_added_suite(fleet, admins, lab, meshproof)
         for region, cluster in admins.items():
             rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
     assert role["rules"][0]["resources"] == ["storageclasses"]
+
+
+def test_the_manifest_follows_a_default_deny(install, admins, capsys):
+    def doctor(file):
+        capsys.readouterr()
+        main(["doctor", str(file), "--json"])
+        return " ".join(each["text"] for each in json.loads(capsys.readouterr().out)["diagnostics"])
+
+    cluster, file = admins[EAST], install("probes")
+    theirs = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/networkpolicies"
+    ours = f"/apis/crd.projectcalico.org/v1/namespaces/{NAMESPACE}/networkpolicies"
+    assert not cluster.items(ours)
+    cluster.create(theirs, {"metadata": {"name": "lockdown"}, "spec": {"policyTypes": ["Ingress", "Egress"]}})
+    try:
+        assert f"knp/{NAMESPACE}/lockdown does not allow" in doctor(file)
+        install("probes", f"--region={EAST}")
+        assert doctor(file).count("network policy allows the probes") == len(admins)
+
+        cluster.patch(f"{theirs}/lockdown", {"spec": {"policyTypes": ["Ingress"]}})
+        install("probes", f"--region={EAST}")
+        assert ["egress" in each["spec"] for each in cluster.items(ours)] == [False]
+    finally:
+        cluster.delete(f"{theirs}/lockdown")
+        install("probes", f"--region={EAST}")
+    assert not cluster.items(ours)

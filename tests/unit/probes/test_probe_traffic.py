@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from datetime import timedelta
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
@@ -13,6 +14,7 @@ from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
 from meshproof.analysis.policy.read import snapshot_of
 from meshproof.analysis.policy.remainder.allowed import find_validation_error
+from meshproof.gathering import probe_denial
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import NOT_ADMITTED, OWNED
 from meshproof.model.facts import Gap, PeerKind, PolicyObject, PolicyRemoval, ProbeMode
@@ -260,3 +262,11 @@ def test_deleting_a_policy_opens_nothing_under_a_default_deny():
     trials = (world.blocked(world.no_role(EAST), world.no_role(WEST), SQL),)
     removal = PolicyRemoval(world.PARTICIPANTS, trials, trials, trials)
     assert propagation.check_removal(PLAN, stored(DEFAULT_DENY[CALICO]), removal).outcome is Outcome.NOT_APPLICABLE
+
+
+def test_a_policy_that_appears_during_a_run_is_named_from_then_on(monkeypatch):
+    monkeypatch.setattr(probe_denial, "read_policies", Mock(side_effect=[stored(), stored(DEFAULT_DENY[CALICO])]))
+    monkeypatch.setattr(probe_denial, "MAX_AGE", timedelta(0))
+    denial = probe_denial.ProbeDenial()
+    clusters = Mock(fleet=fleet_of(CALICO), regions=[EAST])
+    assert ["gnp/lockdown" in denial.reason(clusters) for _ in range(3)] == [False, True, True]

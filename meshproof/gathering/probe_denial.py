@@ -1,0 +1,39 @@
+"""Detect a network policy that began to deny the probes after the preflight check. Only a failure prompts this."""
+
+import math
+import threading
+import time
+from datetime import timedelta
+
+from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.runtime.clusters import Clusters
+
+MAX_AGE = timedelta(seconds=3)
+"""Checks that fail together share one reading."""
+
+
+class ProbeDenial:
+    """The latest reading of one process. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._reason = ""
+        self._expires = -math.inf
+
+    def reason(self, clusters: Clusters) -> str:
+        """Return the policy that denies the probes and the remedy; "" if none is known to."""
+        with self._lock:
+            if not self._reason and time.monotonic() >= self._expires:
+                self._read(clusters)
+            return self._reason
+
+    def _read(self, clusters: Clusters) -> None:
+        traffic = ProbeTraffic(clusters.fleet, read_policies(clusters))
+        for region in clusters.regions:
+            if fatal := [each for each in traffic.obstacles(region) if each.fatal]:
+                self._reason = f"{region}: {fatal[0].problem}; `meshproof doctor` gives the remedy"
+                return
+        # An API server that is down must not delay every further check.
+        unread = any(map(traffic.unread, clusters.regions))
+        self._expires = math.inf if unread else time.monotonic() + MAX_AGE.total_seconds()
