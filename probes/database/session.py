@@ -134,7 +134,7 @@ def _connect(conninfo: str) -> PQGenConn[abc.PGconn]:
             status = pgconn.connect_poll()
     message = pgconn.get_error_message()
     pgconn.finish()
-    raise psycopg.OperationalError(message)
+    raise psycopg.OperationalError(_without_keys(message).partition("\n")[0])
 
 
 class SqlSession:
@@ -186,7 +186,7 @@ class SqlSession:
                 rows = cursor.fetchall() if names else []
             except psycopg.Error as error:
                 problem = self._classify_error(error)
-                raise DatabaseError(problem.message, problem.code) from error
+                raise DatabaseError(problem.message, problem.code) from None  # a traceback would show the details
             entry.result = _describe_rows(names, rows)
         return names, rows
 

@@ -2,6 +2,7 @@
 
 import json
 import random
+import sys
 import tempfile
 import time
 from collections import defaultdict
@@ -88,4 +89,4 @@ def measure_polling(folder):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        print(json.dumps(measure_polling(Path(scratch)) | measure_ranges()))
+        sys.stdout.write(json.dumps(measure_polling(Path(scratch)) | measure_ranges()))

@@ -50,7 +50,7 @@ def test_errors_end_before_a_key(cluster, database, span, caplog):
 @pytest.mark.parametrize("server_groups", [True, False])
 def test_ranges_with_the_same_replicas_are_one_unit(cluster, database, plan, server_groups, monkeypatch):
     for number, voters in enumerate([*permutations(IN_ONE_REGION)] * 50, 100):
-        cluster.ranges.append(Range(number, f"/Table/110/1/{number}", "shop", "orders", voters))
+        cluster.ranges.append(Range(number, f"/Table/110/1/{number}", "shop", "orders", voters, others=(4,)))
     with database._status() as (query, _):
         assert sum(row["table_name"] == "orders" for row in query(ranges.GROUPED_RANGES)) == 2
     if not server_groups:
