@@ -87,6 +87,11 @@ METRICS = {
     "tenants_30000_mb": Metric("peak memory among 3 x 30,000 unrelated pods", limit=1000),
     "policy_cpu_s": Metric("CPU time of a replay of the policy checks among 3 x 3,750 unrelated pods"),
     "policy_cpu_growth": Metric("that time divided by the time without them", limit=1.5),
+    "ranges_cpu_s": Metric("CPU time for the placement of 100,000 ranges, of which one moves during two listings"),
+    "ranges_rows": Metric("rows that the server returns", limit=100_000),
+    "ranges_facts_mb": Metric("size of those facts"),
+    "polling_logins": Metric("SQL logins in 15 s of waiting for an under-replicated database", limit=1),
+    "polling_scrapes": Metric("scrapes of its nine nodes in that time", limit=18),
     "verify_s": Metric("`make verify`, which in the baseline simulates Kubernetes", speedup=1),
     "test_s": Metric("`make test`", speedup=1.67),
     "kubeadm_up_s": Metric("`meshproof lab up lab:kubeadm`", limit=90),
@@ -211,6 +216,12 @@ class Bench:
                 raise BenchError(f"unrelated pods changed the verdicts in {checkout.root} from {expected} to {counts}")
             yield samples, {"policy_cpu_s": shared.cpu_s, "policy_cpu_growth": shared.cpu_s / alone.cpu_s}
 
+    def database(self) -> Measurements:
+        """Read the placement of a large CockroachDB, and wait for a busy one. Both are doubles."""
+        script = (CURRENT.root / "tests/unit/probes/database/cockroachdb/busy_cluster.py").read_text()
+        for checkout, samples in self._trees(SHARED_BASELINE):
+            yield samples, json.loads(checkout.run(checkout.python, "-c", script).output.splitlines()[-1])
+
     def make(self, target: str) -> Measurements:
         """Time a make target with the defaults of each tree. Its first run on a machine also installs its tools."""
         for checkout, samples in self._trees():
@@ -230,6 +241,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "gather": Bench.gather,
     "tenants": Bench.tenants,
     "policy": Bench.policy,
+    "database": Bench.database,
     "verify": partial(Bench.make, target="verify"),
     "test": partial(Bench.make, target="test"),
     "kubeadm": Bench.kubeadm,

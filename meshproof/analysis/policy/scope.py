@@ -144,6 +144,9 @@ def _applicable_objects(facts: Policies, fleet: Fleet, planned: Sequence[Endpoin
     pending = planned[0].address  # a snapshot omits pods without an address
     pods = tuple(replace(pod, address=pod.address or pending) for pod in facts.endpoints)
     snapshot = snapshot_of(replace(facts, endpoints=pods), fleet.plan)
+    # The probe namespace may not exist yet.
+    future = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in planned}
+    snapshot = replace(snapshot, namespaces={**future, **snapshot.namespaces})
     subjects = grouped((pod.cluster, _labels(snapshot, pod)) for pod in (*planned, *snapshot.endpoints))
     for host in snapshot.host_endpoints:
         subjects[host.cluster].append(host.labels)

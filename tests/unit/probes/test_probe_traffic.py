@@ -14,6 +14,7 @@ from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
 from meshproof.analysis.policy.read import snapshot_of
 from meshproof.analysis.policy.remainder.allowed import find_validation_error
+from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.gathering import probe_denial
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import NOT_ADMITTED, OWNED
@@ -270,3 +271,10 @@ def test_a_policy_that_appears_during_a_run_is_named_from_then_on(monkeypatch):
     denial = probe_denial.ProbeDenial()
     clusters = Mock(fleet=fleet_of(CALICO), regions=[EAST])
     assert ["gnp/lockdown" in denial.reason(clusters) for _ in range(3)] == [False, True, True]
+
+
+def test_a_default_deny_is_found_before_the_probe_namespace_exists():
+    policy = calico("lockdown")
+    policy["spec"]["namespaceSelector"] = f"kubernetes.io/metadata.name == '{PROBES}'"
+    facts = world.without(stored(policy), "namespaces", lambda each: each.name == PROBES)
+    assert ProbeTraffic(fleet_of(CALICO), restrict_policies(facts, fleet_of(CALICO))).obstacles(EAST)
