@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError, NodeFull, ProbeError, suppress_status
+from meshproof.kube.errors import ApiError, NodeFull, PodGone, ProbeError, suppress_status
 from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
@@ -29,6 +29,7 @@ from meshproof.logs import ignore_errors
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import NodeKey
+from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_without_control
@@ -173,7 +174,8 @@ def start_pods(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_
 
 
 def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
-    return Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", error, node=pod.node)
+    gap = Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", error, node=pod.node)
+    return replace(gap, reason=GapReason.UNOBSERVED) if isinstance(error, PodGone) else gap
 
 
 def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
@@ -449,8 +451,8 @@ def start_when_ready(
         name = resource["metadata"]["name"]
         if name in waiting:
             state = (
-                PodState("the pod was deleted by another client", final=True)
-                if kind == "DELETED"
+                PodState("the pod was deleted by another client", final=True, error=PodGone)
+                if kind == "DELETED" or resource["metadata"].get("deletionTimestamp")
                 else pod_state(resource)
             )
             # Older kubelets omit the cause of a back-off, so keep the pull error that preceded it.

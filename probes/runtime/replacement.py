@@ -11,6 +11,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED, ROLE, RUN
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Fleet
+from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
@@ -63,7 +64,7 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
             continue
         existing = [pod for pod in intact if pod.node == node]
         failures = [gap for gap in probe_set.gaps if gap.region == region and gap.node == node]
-        if failures and not redeploy:
+        if not redeploy and any(gap.reason is not GapReason.UNOBSERVED for gap in failures):
             placement.pods += existing
             placement.gaps += failures
             continue

@@ -11,6 +11,8 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import WSMsgType
 
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import PodGone
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.database.tunnel import Tunnels
@@ -168,6 +170,20 @@ def test_fails_over_to_next_probe_pod(tunnels, api, listener):
         assert client.recv(10) == b"again"
     assert [pod for pod, _ in api.execs] == ["alpha", "beta"]
     assert "the relay ended" in dialer.failure()
+
+
+def test_evicted_probe_pod_is_skipped(tunnels, api, monkeypatch):
+    start = Cluster.start
+
+    def start_unless_evicted(cluster, namespace, pod, command):
+        if pod == "evicted":
+            raise PodGone("it no longer exists")
+        return start(cluster, namespace, pod, command)
+
+    monkeypatch.setattr(Cluster, "start", start_unless_evicted)
+    dialer = tunnels(pods=("evicted", "alpha"))
+    dialer.start()
+    assert (dialer.failure(), [pod for pod, _ in api.execs]) == ("", ["alpha"])
 
 
 def test_a_stalled_relay_is_a_failure_of_the_tunnel(tunnels, api, listener, monkeypatch):

@@ -57,6 +57,14 @@ def test_only_the_lost_pod_is_replaced(mesh, cluster, index, lose):
     assert {pod["metadata"]["name"] for pod in cluster.items(PODS)} == {pod.name for pod in after.pods}
 
 
+def test_pod_that_is_evicted_while_it_starts_is_replaced(mesh, cluster):
+    created = deploy.create_probe_pods(mesh)
+    cluster.items(PODS)[0]["metadata"]["deletionTimestamp"] = "soon"
+    before = deploy.wait_ready(mesh, created)
+    after = replace_lost_pods(mesh, before)
+    assert (len(before.gaps), len(after.gaps), len(after.pods)) == (1, 0, len(created.pods))
+
+
 def test_probe_pods_follow_the_nodes(mesh, cluster):
     before = deploy.deploy(mesh)
     cluster.collections[NODES] = [node("east-2", ready="Unknown"), node("east-3")]
