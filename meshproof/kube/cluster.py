@@ -2,6 +2,7 @@
 
 import json
 import re
+import ssl
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -219,7 +220,7 @@ class Cluster:
             response = self.policy.call(partial(self._send, "GET", path, query, None, stream_for=remaining))
             with (
                 self._api_errors(f"watch {path}"),
-                ignore_errors(f"watching {path}", ReadTimeoutError, ProtocolError),
+                ignore_errors(f"watching {path}", ReadTimeoutError, ProtocolError, SSLError),
                 response,
             ):
                 for event, resource in self._events(path, response):
@@ -295,7 +296,8 @@ class Cluster:
         except KubeconfigError as error:
             raise ApiError(self.region, request, 0, f"no credentials: {error}") from None
         except SSLError as error:
-            raise ApiTlsError(self.region, request, 0, str(error)) from None
+            closed = any(isinstance(cause, ssl.SSLEOFError) for cause in error.args)  # by a server that exits
+            raise (ApiUnreachable if closed else ApiTlsError)(self.region, request, 0, str(error)) from None
         except ConnectTimeoutError as error:  # includes a refused connection
             raise ApiNotListening(self.region, request, 0, str(error)) from None
         except HTTPError as error:

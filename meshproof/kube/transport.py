@@ -126,7 +126,7 @@ class Transport:
             try:
                 response: urllib3.BaseHTTPResponse = client.call_api(method, url, headers, body, None, timeout).response
             except ApiException as error:  # raised only in place of this error
-                raise urllib3.exceptions.SSLError(str(error.__context__)) from None
+                raise urllib3.exceptions.SSLError(*getattr(error.__context__, "args", ())) from None
             if not stream:
                 response.read(cache_content=True)
             return response

@@ -1,5 +1,6 @@
 """The request policy, through the Kubernetes client and on a simulated clock."""
 
+import ssl
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -8,6 +9,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from urllib3.exceptions import SSLError
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ApiNotListening, ApiUnreachable, DeadlineExceeded, ExecFailed
@@ -187,6 +189,13 @@ def test_real_denial_is_not_retried(api, cluster, response):
     with pytest.raises(ApiError) as raised:
         cluster.create(PODS, {})
     assert (raised.value.gap_reason, cluster.policy.retries) == (GapReason.FORBIDDEN, 0)
+
+
+def test_server_that_closes_tls_connections_is_waited_for(cluster, monkeypatch):
+    cluster.policy.mark_available()
+    responses = [*[SSLError(ssl.SSLEOFError())] * (ATTEMPTS + 1), SimpleNamespace(status=200, data=b"{}")]
+    monkeypatch.setattr("meshproof.kube.transport.Transport.request", Mock(side_effect=responses))
+    assert cluster.get(PODS) == {}
 
 
 def test_write_that_was_never_sent_is_retried():

@@ -358,12 +358,12 @@ def test_forbidden_service_does_not_stop_probes(loopback_mesh):
 
 
 @pytest.mark.parametrize(("on_host", "has_ipv6"), [(False, True), (True, False)])
-def test_ignores_ipv6_of_host_network_pods(make_cluster, on_host, has_ipv6):
+def test_ignores_ipv6_of_host_network_pods(make_cluster, make_mesh, on_host, has_ipv6):
     dual = pod("dual")
     dual["spec"]["hostNetwork"] = on_host
     dual["status"]["podIPs"] = [{"ip": "192.168.0.70"}, {"ip": "fd00::70"}]
     cluster = make_cluster("us-east-1", {"/api/v1/pods": [dual], "/api/v1/services": []})
-    assert _in_cluster(PolicyPlan(), ProbeSet("run", "meshproof", "", ()), cluster)[1] is has_ipv6
+    assert _in_cluster(make_mesh(cluster), PolicyPlan(), ProbeSet("run", "meshproof", "", ()), cluster)[1] is has_ipv6
 
 
 def test_no_intent_creates_no_pods(loopback_mesh):
