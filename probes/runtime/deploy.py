@@ -513,11 +513,12 @@ class PodState:
 
 def pod_state(resource: KubeObject) -> PodState:
     """Summarize a Pod's status."""
-    if failure := pull_failure(resource):
-        return PodState(failure, final=True)
     status = resource.get("status", {})
     phase = status.get("phase", "Pending")
     containers = status.get("containerStatuses") or []
+    waiting = tuple((each.get("state") or {}).get("waiting", {}).get("reason", "") for each in containers)
+    if failure := pull_failure(resource):
+        return PodState(failure, final=True, waiting=waiting)
     unscheduled = [
         f"{condition.get('reason')}: {condition.get('message')}"
         for condition in status.get("conditions") or []
@@ -538,7 +539,6 @@ def pod_state(resource: KubeObject) -> PodState:
             reason = f"{status.get('message')}; reduce probes.resources, or set regions[].exclude_nodes"
             return PodState(f"the pod terminated ({phase}): {reason}", final=True, error=NodeFull)
         return PodState(f"the pod terminated ({phase}): {reason}", final=True)
-    waiting = tuple((each.get("state") or {}).get("waiting", {}).get("reason", "") for each in containers)
     return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""), waiting=waiting)
 
 

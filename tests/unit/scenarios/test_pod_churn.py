@@ -27,6 +27,7 @@ class FakeMesh:
     """Runs work synchronously, with region names in place of clusters."""
 
     fleet = SimpleNamespace(plan=aws_calico("unit").plan)
+    regions = ("east", "west")
 
     def each(self, items, region, work):
         outcomes = []

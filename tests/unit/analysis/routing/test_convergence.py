@@ -17,6 +17,7 @@ from meshproof.analysis.routing.convergence import (
 )
 from meshproof.model.facts import Gap
 from meshproof.model.layer import Layer
+from meshproof.model.subjects import NodeRef, Place, RegionRef, locate
 from meshproof.model.verdict import Outcome
 
 BUDGET = timedelta(seconds=15)
@@ -197,3 +198,13 @@ def test_timeline():
         TimelineEntry(0.0, "the pod 10.0.0.1 added", "west", None, 5.0, "1 sample, 1 mismatched: no route"),
         TimelineEntry(20.0, "the pod 10.0.0.1 removed", "east", 1.5, 5.0, "1 sample"),
     )
+
+
+def test_findings_refer_to_the_change_and_the_observer():
+    subject = "pod in " + RegionRef("east")
+    observers = (NodeRef("west", "late"), NodeRef("west", "silent"))
+    change = ExpectedChange(subject, at=0, appears=True, until=10, observers=observers, budget=timedelta(seconds=1))
+    history = ConvergenceHistory((change,), (Sample(observers[0], subject, 5, 6, present=False),))
+    violation, gap = check_convergence(history=history, expected="convergence").findings
+    assert set(locate(violation.subject).places) == {Place("east"), Place("west", "late")}
+    assert set(locate(gap.subject).places) == {Place("east"), Place("west", "silent")}
