@@ -4,23 +4,20 @@ This module is not sent to pods, so the agent can use its names only in annotati
 are in seconds and sizes in bytes. Python 3.8 lacks `NotRequired`, so optional keys are in a class with `total=False`.
 """
 
-# ruff: noqa: D101, UP - each operation describes its keys, and the syntax is that of Python 3.8
-
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, Optional, Sequence, Tuple, TypedDict
 
-Target = tuple[str, int, str]
+Target = Tuple[str, int, str]
 """Address, port, and the expected identity of the listener or the DNS name to query."""
 
-Query = tuple[str, int, str, str, str]
+Query = Tuple[str, int, str, str, str]
 """Server, port, name, record type, and "udp" or "tcp"."""
 
-Record = tuple[str, str, int, str]
+Record = Tuple[str, str, int, str]
 """Owner, type, TTL and value."""
 
-Hop = tuple[str | None, int, bool]
+Hop = Tuple[Optional[str], int, bool]
 """Gateway, interface index and the flag onlink."""
 
 BpfProgram = Sequence[Sequence[int]]

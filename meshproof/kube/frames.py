@@ -3,6 +3,8 @@ r"""The frames that carry many requests or connections over one exec stream, in 
 A frame is `\x1e<kind> <channel> <length>\n` and that many bytes. This module also runs in pods, under Python 3.8.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator
 

@@ -71,7 +71,8 @@ def agent_program(entry: str = AGENT) -> bytes:
 @cache
 def _compile_program(entry: str) -> bytes:
     source = agent_modules(entry)
-    code = {name: compile(text, name, "exec", dont_inherit=True) for name, text in source.items()}
+    # Without docstrings, there is less to send and to load.
+    code = {name: compile(text, name, "exec", dont_inherit=True, optimize=2) for name, text in source.items()}
     forms = marshal.dumps((entry, code)), marshal.dumps((entry, source), _MARSHAL_VERSION)
     return b"".join(map(framed, (MAGIC_NUMBER, *map(zlib.compress, forms))))
 

@@ -58,3 +58,10 @@ def test_an_unknown_operation_is_rejected_before_any_runs(monkeypatch):
     monkeypatch.setitem(run.OPERATIONS, "read", lambda *_: pytest.fail("it ran"))
     with pytest.raises(ValueError, match="unknown operation 'raed': expected one of listen"):
         run.run({"deadline": 1, "operations": [{"op": "read"}, {"op": "raed"}]})
+
+
+def test_annotations_are_not_evaluated():
+    """Python 3.8 parses `list[int]` and `int | None`, but cannot evaluate them."""
+    for name, source in MODULES.items():
+        if any(isinstance(node, ast.FunctionDef | ast.AnnAssign) for node in ast.walk(ast.parse(source))):
+            assert "from __future__ import annotations" in source, name
