@@ -316,12 +316,10 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
-    """Add the metrics of an existing `bench.json` that were not measured again, if the profile and CPU are the same."""
+    """Add the metrics of an existing `bench.json` that were not measured again, with their own profile and CPU."""
     earlier = json.loads(path.read_text()) if path.exists() else data
-    same_cpu = all(earlier["machine"][key] == data["machine"][key] for key in ("cpu", "cores"))
-    if not same_cpu or earlier["profile"] != data["profile"]:
-        return data
-    rows = earlier["metrics"] | data["metrics"]
+    origin = {"earlier_run": f"{earlier['profile']}, {earlier['machine']['cpu']}"}
+    rows = {key: origin | row for key, row in earlier["metrics"].items()} | data["metrics"]
     of_suites = data if {"suites_s", "remote_s"} & data["metrics"].keys() else earlier
     metrics = {key: rows[key] for key in METRICS if key in rows}
     return data | {"metrics": metrics, "verdict_changes": of_suites["verdict_changes"]}
