@@ -334,9 +334,10 @@ def as_markdown(data: Mapping[str, Any]) -> str:
         "| --- " * 9 + "|",
     ]
     for key, row in data["metrics"].items():
+        origin = f" (earlier run: {row['earlier_run']})" if "earlier_run" in row else ""
         cells = [
             key,
-            METRICS[key].description,
+            METRICS[key].description + origin,
             row.get("baseline", "-"),
             row.get("baseline_median", "-"),
             row["median"],

@@ -56,7 +56,7 @@ class FakeApiServer:
             }
             if remote_cluster:
                 routes[REMOTE_CLUSTER_PATHS[-1]] = (200, {"items": [{"metadata": {"name": remote_cluster}}]})
-            code, body = routes.get(handler.path, (404, {}))
+            code, body = routes.get(handler.path.partition("?")[0], (404, {}))
             if code != 200:
                 body = {"kind": "Status", "message": f"the server says {code}"}
             data = json.dumps(body).encode()
