@@ -24,7 +24,7 @@ from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError, OutageRequest
-from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
+from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
 from meshproof.provision.outages.kubernetes import KubernetesOutages
 
 TABLE = "inet outage"

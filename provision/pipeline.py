@@ -165,7 +165,8 @@ class Pipeline:
             underlay = replace(environment.underlay, cloud_facts=settings.kind)
             environment = replace(environment, underlay=underlay, outages=replace(environment.outages, cloud=account))
         regions = tuple(replace(each, kubeconfig=self.state.kubeconfig(each.name)) for each in environment.regions)
-        return replace(environment, provider=AttachSettings(), regions=regions, ssh=None)
+        outages = replace(environment.outages, shared=environment.shared_disruption)
+        return replace(environment, provider=AttachSettings(), regions=regions, outages=outages, ssh=None)
 
     def _infrastructure(self) -> Infrastructure:
         if isinstance(self.settings, AwsSettings):

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from meshproof.model.facts import CloudNetworks
     from meshproof.provision.environment.model import Environment
     from meshproof.provision.outages import Outages
+    from meshproof.provision.outages.guard import Guard
 
 LAB = "lab"
 STAGES = ("infrastructure", "bootstrap", "add-ons")
@@ -76,8 +77,8 @@ class Provider(Protocol):
     def down(self, fleet: Fleet) -> None:
         """Delete only what `up` created. Idempotent. Raises `ProvisionError` if resources remain."""
 
-    def outages(self, fleet: Fleet) -> Outages:
-        """Return the outage injector for the fleet's modes. Raises `ProvisionError` if the environment is down."""
+    def outages(self, guard: Guard) -> Outages:
+        """Return the outage injector for the guard's fleet. Raises `ProvisionError` if the environment is down."""
 
     def networks(self, fleet: Fleet) -> CloudNetworks:
         """Return the VPC facts of all regions, with a gap for each that cannot be read."""
@@ -143,7 +144,7 @@ def allow_disruption(fleet: Fleet, token: str) -> Fleet:
     modes = KUBERNETES_MODES if Capability.DATABASE_PODS in fleet.capabilities else frozenset()
     if fleet.partition_image:
         modes |= PARTITION_MODES
-    if Capability.NATIVE_ROUTING in fleet.capabilities:
+    if Capability.NATIVE_ROUTING in fleet.capabilities or Capability.CNI_DISRUPTION not in fleet.capabilities:
         modes -= {OutageMode.ROUTING}
     if fleet.cloud_account:
         modes |= fleet.cloud_account.outage_modes

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.fixtures.requirements import is_disruptive, requirement_of
+from meshproof.fixtures.requirements import disruption_of, is_disruptive, requirement_of
 from meshproof.fixtures.run import current_run
 from meshproof.storage.files import write_json
 
@@ -32,11 +32,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect checks and record their requirements."""
     exempt, areas = config.getoption("--disruptive-of"), {*config.getoption("--without")}
+    # The guard would refuse the disruption under test if one of these found the planted fault first.
+    disruptions = filter(None, (disruption_of(item) for item in items if requirement_of(item) == exempt))
+    preconditions = {requirement for disruption in disruptions for requirement in disruption.requires}
 
     def is_deselected(item: pytest.Item) -> bool:
         requirement = requirement_of(item) or ""
         disrupts = is_disruptive(item) and requirement != exempt
-        return disrupts or requirement.rpartition("-")[0] in areas
+        return disrupts or requirement in preconditions or requirement.rpartition("-")[0] in areas
 
     deselected = [item for item in items if is_deselected(item)]
     if deselected:

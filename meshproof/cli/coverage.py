@@ -79,6 +79,12 @@ def predict_coverage(fleet: Fleet, *, all_outages: bool = False) -> RunResults:
     return aggregate_results(load_catalogue(), selected, results, lost={}, fleet=fleet, narrowed=False)
 
 
+def disruptive_checks(fleet: Fleet) -> list[Check]:
+    """Return the disruptive checks that a run with all outages would not skip."""
+    disruptive = (check for check in all_checks() if "disruptive" in check.marks)
+    return [check for check in disruptive if _skip_verdict(check, fleet, all_outages=True) is None]
+
+
 def tier_coverage(fleet: Fleet, *, all_outages: bool = False) -> dict[Tier, list[str]]:
     """Return the ids of the requirements that each tier adds to what a run of this environment would test."""
     added: dict[Tier, list[str]] = {}
@@ -101,7 +107,7 @@ def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool) -> Verdict | No
 
 
 def _skipped_by_plan(check: Check, fleet: Fleet) -> Verdict | None:
-    known = {"plan": fleet.plan, "encapsulation": _Placeholder(skip_reason=crafting_skip_reason(fleet))}
+    known = {"plan": fleet.plan, "fleet": fleet, "encapsulation": _Placeholder(skip_reason=crafting_skip_reason(fleet))}
     if fleet.plan.database:
         known["database"] = _Placeholder(engine=fleet.plan.database.engine)
     try:

@@ -37,6 +37,7 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import Journal, journal_of, run_journal, run_journals
 from meshproof.provision.outages.probe_pods import DeleteProbePods
+from meshproof.provision.outages.recovery import exclusive_disruption
 from meshproof.provision.progress import Progress
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.storage.changes import ChangeLog
@@ -82,6 +83,7 @@ class LiveSource:
         self._leftovers: list[str] = []
         self._up: Fleet | None = None
         self._heal: Callable[[], object] = tuple
+        self._lease = ExitStack()
         self._clusters: Clusters | None = None
         self._monitor: ChangeMonitor | None = None
 
@@ -132,7 +134,12 @@ class LiveSource:
         undo, self._undo = ([], []) if self._keep else (self._undo, [])
         errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
-        steps: list[Callable[[], object]] = [self._heal, *reversed(undo), partial(self._find_leftovers, run, self._up)]
+        steps: list[Callable[[], object]] = [
+            self._heal,
+            self._lease.close,
+            *reversed(undo),
+            partial(self._find_leftovers, run, self._up),
+        ]
         for step in steps:
             try:
                 step()
@@ -267,6 +274,12 @@ class LiveSource:
         if needed and Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
             open_idle_connections(self.clusters(run, fleet), probe_set)
 
+    def _take_lease(self, run: Run, fleet: Fleet, progress: Progress) -> None:
+        disrupts = any(check.disruptive for check in read_selection(run))
+        if disrupts and Capability.DISRUPTION in fleet.capabilities:
+            progress.stage("Lease for disruptions")
+            self._lease.enter_context(exclusive_disruption(fleet, holder=deploy.run_label(run.id)))
+
     def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
         try:
             clusters, ttl = self.clusters(run, fleet), POD_TTL + self._outage_time(fleet)
@@ -275,6 +288,7 @@ class LiveSource:
             if Capability.PROBE_PODS not in fleet.effective_capabilities:
                 write_text(run.probes, to_json(ProbeSet(deploy.run_label(run.id), fleet.probe_namespace, "", ())))
                 return
+            self._take_lease(run, fleet, progress)
             deploy.delete_expired(clusters)
             progress.stage("nodes")
             wait_for_nodes(clusters, environment_ready)

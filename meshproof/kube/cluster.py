@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import CancelledError
 from contextlib import ExitStack, closing, contextmanager, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from http import HTTPStatus
 from urllib.parse import urlencode
@@ -148,6 +148,10 @@ class Cluster:
             if not metadata.get("continue"):
                 return ObjectList(items, metadata.get("resourceVersion", ""))
             query["continue"] = metadata["continue"]
+
+    def credential_expiry(self) -> datetime | None:
+        """Return when the credential expires for good; None if it does not say. Raises KubeconfigError."""
+        return self._transport.credential_expiry()
 
     def has_namespace(self, name: str) -> bool:
         """Return whether the namespace exists."""

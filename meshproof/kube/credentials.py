@@ -8,13 +8,15 @@ See https://kubernetes.io/docs/reference/access-authn-authz/authentication/.
 import json
 import os
 import subprocess
-from base64 import b64encode
+from base64 import b64encode, urlsafe_b64decode
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
 
+from cryptography import x509
 from pydantic import AwareDatetime, Field, ValidationError
 
 from meshproof.kube.config import (
@@ -80,6 +82,20 @@ class CredentialSource:
         if self._issued is None or (self._issued.expires and self._issued.expires <= datetime.now(UTC)):
             self._issued = _run_plugin(self._user.exec, self._cluster)
         return self._issued
+
+    def expiry(self) -> datetime | None:
+        """Return when the token or client certificate expires. Raises KubeconfigError.
+
+        None if it states no expiry, or comes from an exec plugin, which is run again when needed.
+        """
+        credential = self._static()
+        times = []
+        with suppress(IndexError, KeyError, TypeError, ValueError):  # not a JSON Web Token with "exp" (RFC 7519)
+            claims = json.loads(urlsafe_b64decode(credential.token.split(".")[1] + "=="))
+            times.append(datetime.fromtimestamp(claims["exp"], UTC))
+        if credential.key_pair:
+            times.append(x509.load_pem_x509_certificate(credential.key_pair.encode()).not_valid_after_utc)
+        return min(times, default=None)
 
     def discard(self, rejected: Credential) -> None:
         """Invalidate a plugin's credential after a 401 response."""

@@ -1,4 +1,4 @@
-"""Labels that identify the Kubernetes objects created by a run."""
+"""Labels and names that identify the Kubernetes objects created by a run."""
 
 OWNED = "meshproof/owned"
 """Has the value "true"."""
@@ -14,6 +14,10 @@ OUTAGE = "meshproof/outage"
 
 NOT_ADMITTED = "meshproof/not-admitted"
 """Marks a test pod that the network policies of `meshproof rbac` must not select."""
+
+LEASE_NAMESPACE = "kube-system"
+LEASE_NAME = "meshproof-disruption"
+"""The Lease of the one disruptive run. It is the same for every environment file, and outlasts the probe namespace."""
 
 
 def churn_prefix(run: str) -> str:

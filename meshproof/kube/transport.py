@@ -14,6 +14,7 @@ import ssl
 import threading
 from base64 import b64encode
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from http import HTTPStatus
 from http.client import HTTPException
 from tempfile import TemporaryDirectory
@@ -182,6 +183,11 @@ class Transport:
             if credential not in self._clients:
                 self._clients = {credential: self._new_client(credential)}
             return credential, self._clients[credential]
+
+    def credential_expiry(self) -> datetime | None:
+        """Return `CredentialSource.expiry`. Raises KubeconfigError."""
+        with self._lock:
+            return self._credentials.expiry()
 
     def _renew(self, rejected: Credential) -> bool:
         with self._lock:

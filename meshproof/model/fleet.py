@@ -54,7 +54,16 @@ class Capability(str, Enum):
     """The environment file names an external host that echoes the client's source address."""
 
     DISRUPTION = "disruption"
-    """Checks may restart agents, drain nodes and inject outages."""
+    """Checks may inject outages of the database."""
+
+    DNS_DISRUPTION = "dns-disruption"
+    """They may also restart and stop the cluster's DNS, on which other workloads depend."""
+
+    CNI_DISRUPTION = "cni-disruption"
+    """They may also restart and stop components of the CNI."""
+
+    NODE_DISRUPTION = "node-disruption"
+    """They may also cordon a node."""
 
     FEDERATION = "federation"
     """Clusters sync endpoint identities, by Cilium Cluster Mesh or Calico RemoteClusterConfigurations."""
@@ -127,6 +136,9 @@ ENABLED_BY = {
     Capability.NODE_SHELL: "the ssh section",
     Capability.OUTSIDE: "the outside section",
     Capability.DISRUPTION: "--allow-disruption",
+    Capability.DNS_DISRUPTION: "dns in outages.shared",
+    Capability.CNI_DISRUPTION: "cni in outages.shared",
+    Capability.NODE_DISRUPTION: "nodes in outages.shared",
 }
 """Capabilities with the key or flag that enables each. A check that lacks one is not tested."""
 

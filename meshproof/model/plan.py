@@ -773,6 +773,9 @@ class CloudOutageSettings(Section):
     )
 
 
+SharedComponent = Literal["dns", "cni", "nodes"]
+
+
 class OutageSettings(Section):
     """How outages are injected. All require --allow-disruption."""
 
@@ -790,6 +793,11 @@ class OutageSettings(Section):
         "whether a Job restores what is scaled to zero if the runner is lost; default with attach", default=None
     )
     cloud: CloudOutageSettings | None = setting("opts in to outages through the cloud's API", default=None)
+    shared: tuple[SharedComponent, ...] | None = setting(
+        "what may be disrupted although other workloads depend on it; by default nothing with attach, otherwise all",
+        default=None,
+        example="[dns, cni]",
+    )
 
 
 class Plan(Section, kw_only=True):

@@ -29,5 +29,5 @@ _GRANTS = {
     Tier.PROBES: "run any command in unprivileged pods, whose labels can match any network policy or Service",
     Tier.NODE_ACCESS: "use the host network and exec into the CNI's agents, which amounts to root on every node",
     Tier.SECRETS: "read the database's Secrets and exec into its pods, which gives it the database's root key",
-    Tier.DISRUPTION: "stop the database, DNS and the CNI, patch nodes, and update every network policy",
+    Tier.DISRUPTION: "stop the database and what outages.shared names, and update every network policy",
 }

@@ -1,32 +1,39 @@
-"""Stop one cluster's Typha or clustermesh-apiserver, and query the state of Cilium agents."""
+"""Stop one cluster's Typha or clustermesh-apiserver, restart a CNI agent, and query the state of Cilium agents."""
 
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
+from datetime import timedelta
+from functools import partial
 from http import HTTPStatus
 from ipaddress import IPv4Network
 from typing import TypeVar
 
 from meshproof.analysis.parsers.cilium import parse_ipcache, parse_status
-from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiError
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ApiError, DeadlineExceeded, PodGone
+from meshproof.model import disruption
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.plan import Cni
-from meshproof.probes.observers.cilium.api import find_agent, ipcache_lookup_command, query_agent
+from meshproof.polling import poll
+from meshproof.probes.observers.cilium.api import cilium_pods, find_agent, ipcache_lookup_command, query_agent
 from meshproof.probes.preflight import agents_namespace
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.permissions import CONTROL_PLANES, TIGERA_OPERATOR
+from meshproof.probes.runtime.cni_api import calico_node_pods
+from meshproof.probes.runtime.permissions import TIGERA_OPERATOR
 from meshproof.probes.runtime.probe_pods import ProbePod
-from meshproof.provision.outages.replicas import deployment_scaled_to_zero
+from meshproof.provision.outages.components import plan_pod_deletion, plan_scale_down
+from meshproof.scenarios.disruptor import Disruptor
 from meshproof.scenarios.pod_churn import Condition
 
 T = TypeVar("T")
 
 
 class ControlPlaneOutage:
-    """Scales a cluster's Typha or clustermesh-apiserver Deployment."""
+    """Scales a cluster's Typha or clustermesh-apiserver Deployment, and restarts CNI agents."""
 
-    def __init__(self, clusters: Clusters) -> None:
+    def __init__(self, clusters: Clusters, disruptor: Disruptor) -> None:
         self._clusters = clusters
+        self._disruptor = disruptor
 
     def stopped(self, region: str) -> AbstractContextManager[None]:
         """Return a context that scales the Deployment to zero, then restores it and waits for readiness.
@@ -35,11 +42,10 @@ class ControlPlaneOutage:
 
         Raises:
             ProbeError: the Deployment could not be looked up.
-            RequirementInconclusive: the Deployment does not exist.
-            OutageError: scaling was rejected or timed out.
+            RequirementInconclusive: the Deployment does not exist, or scaling was refused or failed.
         """
         fleet = self._clusters.fleet
-        cluster, name = self._clusters.cluster(region), CONTROL_PLANES[fleet.plan.cni]
+        cluster, name = self._clusters.cluster(region), disruption.CONTROL_PLANES[fleet.plan.cni]
         namespace = agents_namespace(cluster, fleet.plan.cni)
         try:
             deployment = cluster.get(f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}")
@@ -49,7 +55,30 @@ class ControlPlaneOutage:
             advice = "; if the design has no Typha, set cni.typha: false" if fleet.plan.cni is Cni.CALICO_BGP else ""
             raise RequirementInconclusive(f"{region} has no Deployment {namespace}/{name}{advice}") from None
         managed = any(owner["kind"] == "Installation" for owner in deployment["metadata"].get("ownerReferences", ()))
-        return deployment_scaled_to_zero(fleet, region, namespace, name, TIGERA_OPERATOR if managed else None)
+        steps = partial(plan_scale_down, fleet, region, namespace, name, TIGERA_OPERATOR if managed else None)
+        return self._disruptor.applied(disruption.STOP_MESH_CONTROL_PLANE, [region], steps)
+
+    def restart_agent(self, region: str, node: str, within: timedelta) -> None:
+        """Delete the node's calico-node or Cilium agent pod and wait for its replacement.
+
+        Raises:
+            ProbeError: the node has no agent, an API request failed, or the replacement timed out.
+            RequirementInconclusive: the deletion was refused or failed.
+        """
+        fleet = self._clusters.fleet
+        list_agents = calico_node_pods if fleet.plan.cni is Cni.CALICO_BGP else cilium_pods
+
+        def agents() -> dict[str, KubeObject]:
+            pods = list_agents(self._clusters.cluster(region))
+            return {pod["metadata"]["uid"]: pod for pod in pods if pod["spec"]["nodeName"] == node}
+
+        before = agents()
+        if not before:
+            raise PodGone(f"{region}: no routing agent runs on node {node}")
+        steps = partial(plan_pod_deletion, fleet.cluster(region), list(before.values()), grace_seconds=1)
+        self._disruptor.apply(disruption.DELETE_CNI_AGENT, [region], steps)
+        if not poll(lambda: agents().keys() - before.keys(), within=within):
+            raise DeadlineExceeded(f"{region}: no new routing agent runs on {node} after {within.total_seconds():g} s")
 
 
 def in_ipcache(pod: ProbePod) -> Condition:

@@ -4,13 +4,15 @@ import secrets
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from datetime import timedelta
+from functools import partial
 from ipaddress import IPv4Address
 
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, shared_zone
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import is_member
+from meshproof.kube.database import list_database_pods
 from meshproof.kube.errors import DeadlineExceeded, PodGone
+from meshproof.model import disruption
 from meshproof.model.facts import DnsResponse, QueryPurpose
 from meshproof.model.plan import RegionPlan
 from meshproof.polling import poll
@@ -20,8 +22,8 @@ from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.probe_pods import ProbePod
-from meshproof.provision.outages.pods import require_recreation
-from meshproof.provision.outages.replicas import deployment_scaled_to_zero
+from meshproof.provision.outages.components import plan_database_pod_deletion, plan_pod_deletion, plan_scale_down
+from meshproof.scenarios.disruptor import Disruptor
 from meshproof.scenarios.pod_churn import Condition
 
 RECREATE_TIMEOUT = timedelta(seconds=120)
@@ -29,23 +31,24 @@ RESOLVER_TIMEOUT = timedelta(seconds=5)
 """The time for which a resolver retries a query."""
 
 QUERY_TIMEOUT_S = 2.0
-_POD_PATH = "/api/v1/namespaces/{namespace}/pods/{name}"
 
 
 class DnsOutage:
     """Disruptions of cluster DNS, and the conditions that observe their effect."""
 
-    def __init__(self, clusters: Clusters) -> None:
+    def __init__(self, clusters: Clusters, disruptor: Disruptor) -> None:
         self._clusters = clusters
+        self._disruptor = disruptor
 
     def stopped(self, region: str) -> AbstractContextManager[None]:
         """Return a context that scales CoreDNS to zero, then restores it and waits for readiness.
 
         Raises:
-            OutageError: scaling was rejected or timed out.
+            RequirementInconclusive: scaling was refused or failed.
         """
         dns = self._clusters.fleet.plan.dns
-        return deployment_scaled_to_zero(self._clusters.fleet, region, dns.namespace, dns.deployment)
+        steps = partial(plan_scale_down, self._clusters.fleet, region, dns.namespace, dns.deployment)
+        return self._disruptor.applied(disruption.STOP_DNS, [region], steps)
 
     def unaffected_servers(self, region: str) -> list[str]:
         """Return NAMESPACE/NAME of the DNS pods that `stopped` would leave running."""
@@ -69,11 +72,12 @@ class DnsOutage:
 
     def restart(self, region: str, *, only_one: bool = False) -> Condition:
         """Force-delete one or all CoreDNS pods, and return a condition: the original number is ready again."""
-        cluster = self._clusters.cluster(region)
         before = self._servers(region)
         deleted = before[:1] if only_one else before
-        for pod in deleted:
-            cluster.delete(_POD_PATH.format(**pod["metadata"]), grace_seconds=0)
+        steps = partial(plan_pod_deletion, self._clusters.fleet.cluster(region), deleted, grace_seconds=0)
+        self._disruptor.apply(
+            disruption.DELETE_DNS_POD if only_one else disruption.DELETE_ALL_DNS_PODS, [region], steps
+        )
         old = {pod["metadata"]["uid"] for pod in deleted}
 
         def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
@@ -83,54 +87,43 @@ class DnsOutage:
         return condition
 
     def recreate_member(self, region: str) -> tuple[str, IPv4Address, IPv4Address]:
-        """Delete a region's last database pod and wait until its replacement has an IP address.
+        """Delete a region's first database pod and wait until its replacement has an IP address.
 
         Returns:
             (FQDN, old address, new address).
 
         Raises:
             ProbeError: the pod does not exist, an API request failed, or the replacement timed out.
-            OutageError: the pod might not return unchanged and with its data, so it was not deleted.
+            RequirementInconclusive: the deletion was refused or failed.
         """
         before = self._members(region)
-        name, old = self._last_record(region, before)
+        name, old = self._first_record(region, before)
         if old is None:
             raise PodGone(f"{region}: no pod with an address has the name {name}")
-        cluster = self._clusters.cluster(region)
-        require_recreation(cluster, database_of(self._clusters.fleet.plan), before[-1:])
-        cluster.delete(_POD_PATH.format(**before[-1]["metadata"]), grace_seconds=1)
+        steps = partial(plan_database_pod_deletion, self._clusters.fleet, region)
+        self._disruptor.apply(disruption.DELETE_DATABASE_POD, [region], steps)
         known = {pod["metadata"]["uid"] for pod in before}
 
         def replacements() -> list[KubeObject]:  # an operator may choose a new name
             return [pod for pod in self._members(region) if pod["metadata"]["uid"] not in known and ipv4_of(pod)]
 
-        name, new = self._last_record(region, poll(replacements, until=bool, within=RECREATE_TIMEOUT))
+        name, new = self._first_record(region, poll(replacements, until=bool, within=RECREATE_TIMEOUT))
         if new is None:
             raise DeadlineExceeded(f"{region}: no new database pod after {RECREATE_TIMEOUT.total_seconds():g} s")
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:
-        """Return the FQDN and current address of the pod that `recreate_member` deletes.
+        """Return the FQDN and current address of the pod that `recreate_member` deletes."""
+        return self._first_record(region, self._members(region))
 
-        The address is None if a planned pod is missing, because deleting a second one could cost the quorum.
-        """
-        pods = self._members(region)
-        return self._last_record(
-            region, pods if len(pods) >= database_of(self._clusters.fleet.plan).replicas_in(region) else ()
-        )
-
-    def _last_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
-        name, address = (pods[-1]["metadata"]["name"], ipv4_of(pods[-1])) if pods else ("*", None)
+    def _first_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
+        name, address = (pods[0]["metadata"]["name"], ipv4_of(pods[0])) if pods else ("*", None)
         return database_of(self._clusters.fleet.plan).pod_fqdn(region, name), address
 
     def _members(self, region: str) -> list[KubeObject]:
         database = database_of(self._clusters.fleet.plan)
-        pods = self._clusters.cluster(region).items(
-            "/api/v1/pods", fieldSelector=f"metadata.namespace={database.namespace(region)}"
-        )
-        return sorted(
-            (pod for pod in pods if is_member(pod, database, region)), key=lambda pod: pod["metadata"]["name"]
-        )
+        pods = list_database_pods(self._clusters.cluster(region), database)
+        return sorted(pods, key=lambda pod: pod["metadata"]["name"])
 
     def resolves_to(
         self, name: str, addresses: Collection[IPv4Address], timeout: timedelta = timedelta(0)

@@ -2,14 +2,17 @@
 
 from contextlib import AbstractContextManager
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
+from meshproof.model import disruption
 from meshproof.probes.preflight import denied_permissions
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import pod_path
 from meshproof.probes.runtime.permissions import drain_rules
 from meshproof.probes.runtime.probe_pods import ProbePod
-from meshproof.provision.outages.cordon import node_cordoned
+from meshproof.provision.outages.cordon import plan_cordon
+from meshproof.scenarios.disruptor import Disruptor
 from meshproof.scenarios.pod_churn import PodChurn
 
 BUILTIN_TAINT_PREFIX = "node.kubernetes.io/"
@@ -19,8 +22,9 @@ BUILTIN_TAINT_PREFIX = "node.kubernetes.io/"
 class NodeDrain:
     """Cordons nodes and schedules probe pods."""
 
-    def __init__(self, clusters: Clusters, churn: PodChurn) -> None:
+    def __init__(self, clusters: Clusters, churn: PodChurn, disruptor: Disruptor) -> None:
         self._clusters = clusters
+        self._disruptor = disruptor
         self._churn = churn
 
     def is_allowed(self, pod: ProbePod) -> bool:
@@ -32,8 +36,9 @@ class NodeDrain:
         return not missing
 
     def cordoned(self, region: str, node: str) -> AbstractContextManager[None]:
-        """Return a context in which the node is unschedulable. Raises OutageError."""
-        return node_cordoned(self._clusters.fleet, region, node)
+        """Return a context in which the node is unschedulable. Raises RequirementInconclusive."""
+        steps = partial(plan_cordon, self._clusters.fleet.cluster(region), node)
+        return self._disruptor.applied(disruption.CORDON_NODE, [region], steps)
 
     def schedule(self, region: str, node: str | None = None) -> ProbePod:
         """Start a probe pod through the scheduler, with an affinity for `node` if given.

@@ -1,12 +1,15 @@
 """Remove and restore the VPC peering between two regions while pinging between nodes."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
+from typing import ClassVar
 
 from meshproof.analysis.underlay.nodes import PeeringLoss, PeeringPhase, RegionPing
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model import disruption
 from meshproof.model.facts import Gap, ProbeOutcome
 from meshproof.model.fleet import VantageKind, VantagePoint
 from meshproof.polling import poll
@@ -16,6 +19,9 @@ from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.vantage_point import find_vantage_point, run
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.guard import OutageSteps
+from meshproof.scenarios.disruptor import Disruptor
 
 PING_TIMEOUT_S = 1.0
 TRIES = 2
@@ -23,30 +29,55 @@ COMMAND_TIMEOUT = timedelta(seconds=20)
 RECOVERY_TIMEOUT = timedelta(seconds=60)
 
 
+@dataclass(frozen=True)
+class RestoreRoutes:
+    """The rollback for one router. `command` is the prefix of its vantage point; `routes` are as for `ip route`."""
+
+    kind: ClassVar[str] = "peering-routes"
+
+    region: str
+    command: list[str]
+    routes: list[str]
+
+    def apply(self) -> str:
+        """Add the routes again. Raises OutageError."""
+        router = VantagePoint(VantageKind.ROUTER, f"router of {self.region}", tuple(self.command))
+        for route in reversed(self.routes):
+            _run_ip(router, f"route replace {route}")
+        return f"{self.region}: peering routes restored"
+
+
+def _run_ip(router: VantagePoint, arguments: str) -> str:
+    try:
+        result = run(router, ["ip", *arguments.split()], within=COMMAND_TIMEOUT)
+    except ProbeError as error:
+        raise OutageError(str(error)) from error
+    if result.exit_code:
+        stderr = result.stderr.decode("utf-8", "replace").strip()
+        raise OutageError(f"ip {arguments} exited with {result.exit_code}: {stderr}", where=router.name)
+    return result.stdout.decode("utf-8", "replace")
+
+
 class PeeringOutage:
     """Removes peering routes from the regional routers, which are accessible only in the lab."""
 
-    def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet, disruptor: Disruptor) -> None:
         self._clusters = clusters
+        self._disruptor = disruptor
         # Use the last node of each region, which is a worker if the region has any.
         self._hosts = {pod.region: pod for pod in probe_set.on_hosts()}
         self._pods = {pod.region: pod for pod in probe_set.on_pods()}
-
-    @property
-    def is_supported(self) -> bool:
-        """Whether the environment provides access to its routers."""
-        return any(point.kind is VantageKind.ROUTER for point in self._clusters.fleet.vantage_points)
 
     def measure_loss(self, a: str, b: str) -> PeeringLoss:
         """Ping between all regions before, during and after the loss of the peering between `a` and `b`.
 
         Raises:
-            ProbeError: a router command failed.
+            RequirementInconclusive: the removal was refused, or a router command failed.
         """
         was_connected = self._pods_connected(a, b)  # wait for recovery only if pods are connected now
         trials = list(self._trials(PeeringPhase.BEFORE))
         gaps = []
-        with self.removed(a, b):
+        with self._disruptor.applied(disruption.REMOVE_PEERING, [a, b], partial(self._plan_removal, a, b)):
             trials += self._trials(PeeringPhase.WITHOUT)
         if was_connected and not poll(lambda: self._pods_connected(a, b), until=bool, within=RECOVERY_TIMEOUT):
             reason = f"not within {RECOVERY_TIMEOUT.total_seconds():g} s"
@@ -54,41 +85,28 @@ class PeeringOutage:
         trials += self._trials(PeeringPhase.AFTER)
         return PeeringLoss(a, b, tuple(trials), tuple(gaps))
 
-    @contextmanager
-    def removed(self, a: str, b: str) -> Iterator[None]:
-        """Delete the peering's routes on both routers, and restore them on exit.
+    def _plan_removal(self, a: str, b: str) -> OutageSteps:
+        rollbacks = (self._read_routes(a, peer=b), self._read_routes(b, peer=a))
 
-        Raises:
-            ProbeError: a router command failed.
-        """
-        routes: list[tuple[VantagePoint, str]] = []
-        try:
-            for region, other in ((a, b), (b, a)):
-                router = self._router(region)
-                # A router's interfaces are named after the peer regions.
-                output = self._run_ip(router, "-4", "route", "show", "dev", other, "proto", "boot")
-                for route in filter(None, (line.strip() for line in output.splitlines())):
-                    spec = f"{route} dev {other}"
-                    routes.append((router, spec))
-                    self._run_ip(router, "route", "del", *spec.split())
-            yield
-        finally:
-            for router, spec in reversed(routes):
-                self._run_ip(router, "route", "replace", *spec.split())
+        def inject() -> tuple[()]:
+            for rollback in rollbacks:
+                for route in rollback.routes:
+                    _run_ip(self._router(rollback.region), f"route del {route}")
+            return ()
+
+        return OutageSteps(rollbacks, inject)
+
+    def _read_routes(self, region: str, *, peer: str) -> RestoreRoutes:
+        router = self._router(region)
+        output = _run_ip(router, f"-4 route show dev {peer} proto boot")  # interfaces are named after the peer regions
+        routes = [f"{line.strip()} dev {peer}" for line in output.splitlines() if line.strip()]
+        return RestoreRoutes(region, list(router.command), routes)
 
     def _router(self, region: str) -> VantagePoint:
         router = find_vantage_point(self._clusters.fleet, VantageKind.ROUTER, region)
         if router is None:
             raise ProbeError(f"{region}: its router cannot be reached")
         return router
-
-    @staticmethod
-    def _run_ip(router: VantagePoint, *args: str) -> str:
-        result = run(router, ["ip", *args], within=COMMAND_TIMEOUT)
-        if result.exit_code:
-            stderr = result.stderr.decode("utf-8", "replace").strip()
-            raise ProbeError(f"{router.name}: ip {' '.join(args)} exited with {result.exit_code}: {stderr}")
-        return result.stdout.decode("utf-8", "replace")
 
     def _trials(self, phase: PeeringPhase) -> Iterator[RegionPing]:
         for source, target, outcome, detail in self._ping(self._hosts):

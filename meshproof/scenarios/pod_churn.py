@@ -21,7 +21,7 @@ from meshproof.analysis.routing.convergence import (
     build_timeline,
 )
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import DeadlineExceeded, PodGone
+from meshproof.kube.errors import DeadlineExceeded
 from meshproof.kube.labels import RUN, churn_prefix
 from meshproof.kube.pods import explained_refusal
 from meshproof.model.facts import Addressing, Gap
@@ -32,7 +32,6 @@ from meshproof.model.subjects import NodeRef, RegionRef, Subject, locate
 from meshproof.polling import poll
 from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.calico.routing import unsynchronized_peers
-from meshproof.probes.observers.cilium.api import cilium_pods
 from meshproof.probes.observers.cilium.federation import unsynced_clusters
 from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
 from meshproof.probes.observers.observer import observe
@@ -40,7 +39,6 @@ from meshproof.probes.observers.routing.kernel import routed_prefixes
 from meshproof.probes.runtime import deploy, ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import calico_node_pods
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.storage.evidence import Evidence
 
@@ -311,26 +309,6 @@ class PodChurn:
             )
             is owned
         )
-
-    def restart_routing_agent(self, region: str, node: str, within: timedelta) -> None:
-        """Delete the node's calico-node or Cilium agent pod and wait for its replacement.
-
-        Raises:
-            ProbeError: the node has no agent, an API request failed, or the replacement timed out.
-        """
-        cluster, list_agents = self._clusters.cluster(region), self._for_cni(calico_node_pods, cilium_pods)
-
-        def agents() -> dict[str, str]:
-            pods = (pod["metadata"] for pod in list_agents(cluster) if pod["spec"]["nodeName"] == node)
-            return {meta["uid"]: f"/api/v1/namespaces/{meta['namespace']}/pods/{meta['name']}" for meta in pods}
-
-        before = agents()
-        if not before:
-            raise PodGone(f"{region}: no routing agent runs on node {node}")
-        for path in before.values():
-            cluster.delete(path, grace_seconds=1)
-        if not poll(agents, until=lambda now: bool(now.keys() - before.keys()), within=within).keys() - before.keys():
-            raise DeadlineExceeded(f"{region}: no new routing agent runs on {node} after {within.total_seconds():g} s")
 
     @staticmethod
     def reachable(target: ProbePod) -> Condition:

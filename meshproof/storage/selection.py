@@ -23,6 +23,7 @@ class SelectedCheck:
         supplementary: the other checks of its requirement suffice without it.
         deselected: the command line excluded it.
         families: the fact families that it reads.
+        disruptive: it injects a fault.
     """
 
     nodeid: str
@@ -32,6 +33,7 @@ class SelectedCheck:
     supplementary: bool = False
     deselected: bool = False
     families: frozenset[str] = frozenset()
+    disruptive: bool = False
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.kube.labels import LEASE_NAME, LEASE_NAMESPACE
+from meshproof.model.disruption import CONTROL_PLANES
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import Cni, Plan
 from meshproof.probes.runtime.workloads import client_namespace
@@ -24,6 +26,7 @@ TIGERA_OPERATOR = ("tigera-operator", "tigera-operator")
 """The namespace and name of the operator's Deployment."""
 
 RBAC_GROUP = "rbac.authorization.k8s.io"
+_LEASE_GROUP = "coordination.k8s.io"
 
 CILIUM_GROUP = "cilium.io"
 CILIUM_NAMESPACE = "kube-system"
@@ -32,9 +35,6 @@ CILIUM_DAEMON_SET = "cilium"
 CILIUM_DEPLOYMENTS = ("cilium-operator", "clustermesh-apiserver")
 
 CNI_GROUPS = {Cni.CALICO_BGP: CALICO_GROUPS, Cni.CILIUM_CLUSTERMESH: (CILIUM_GROUP,)}
-
-CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
-"""The Deployment that connects a cluster's CNI control plane to the mesh."""
 
 OTHER_POLICIES = (
     ("crd.antrea.io/v1beta1", "clusternetworkpolicies", "ClusterNetworkPolicy"),
@@ -155,13 +155,23 @@ def run_roles(scope: RbacScope) -> Iterator[FeatureRole]:
             yield FeatureRole("client-prober", probe_rules(clients) + selector_rules(clients))
     if scope.has(Capability.DISRUPTION):
         yield from _disruption_roles(scope)
+    elif scope.has(Capability.PROBE_PODS):
+        purpose = "for `meshproof heal` to confirm that no outage is left"
+        yield FeatureRole(
+            "lease", (RbacRule("get", _LEASE_GROUP, "leases", LEASE_NAMESPACE, purpose, LEASE_NAME, optional=True),)
+        )
 
 
 def _disruption_roles(scope: RbacScope) -> Iterator[FeatureRole]:
     fleet, namespace = scope.fleet, scope.fleet.probe_namespace
     rules = tuple(_workload_outage_rules(scope))
     yield FeatureRole("disruptor", rules)
-    yield FeatureRole("drain-disruptor", drain_rules(namespace))
+    purpose = "to keep other disruptive runs out, and to record rollbacks"
+    yield FeatureRole(
+        "lease", _allow("get create update delete", _LEASE_GROUP, "leases", LEASE_NAMESPACE, purpose, LEASE_NAME)
+    )
+    if scope.has(Capability.NODE_DISRUPTION):
+        yield FeatureRole("drain-disruptor", drain_rules(namespace))
     if tests := scope.policy_namespace:
         purpose = "for a temporary policy that selects one test pod"
         yield FeatureRole(
@@ -182,13 +192,15 @@ def _disruption_roles(scope: RbacScope) -> Iterator[FeatureRole]:
 def _workload_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Yield the permissions to restart and scale DNS, the CNI, the database, and operators that would undo that."""
     dns = scope.fleet.plan.dns
-    deployments = [(dns.namespace, dns.deployment)]
-    yield RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server")
-    if scope.cni is not Cni.NATIVE:
+    deployments = []
+    if scope.has(Capability.DNS_DISRUPTION):
+        deployments.append((dns.namespace, dns.deployment))
+        yield RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server")
+    if scope.cni is not Cni.NATIVE and scope.has(Capability.CNI_DISRUPTION):
         yield from _allow("delete watch", "", "pods", scope.cni_namespace, "to restart the routing agent of a node")
         deployments.append((scope.cni_namespace, CONTROL_PLANES[scope.cni]))
-    if (scope.cni, scope.cni_namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]):
-        deployments.append(TIGERA_OPERATOR)
+        if (scope.cni, scope.cni_namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]):
+            deployments.append(TIGERA_OPERATOR)
     if scope.has(Capability.DATABASE_PODS):
         namespace = scope.database_namespace
         yield from _allow("delete watch", "", "pods", namespace, "to recreate a database pod")

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from fnmatch import fnmatchcase
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
@@ -85,6 +86,27 @@ class Az:
         )
         command = " ".join(takewhile(lambda word: not word.startswith("-"), arguments))
         raise ProvisionError(what, where=f"az {command}", observed=reason[:_EXCERPT], remedy=remedy)
+
+    def denied_actions(self, scope: str, actions: Iterable[str]) -> list[str]:
+        """Return the actions that none of the caller's roles allows on a resource or resource group, given by its id.
+
+        An action may contain "*"; it is then allowed only if all that it matches is. Deny assignments and locks are
+        not considered.
+        """
+        url = f"{scope}/providers/Microsoft.Authorization/permissions?api-version=2022-04-01"
+        roles = self("rest", "--url", url)["value"]
+
+        def covers(pattern: str, action: str) -> bool:
+            return fnmatchcase(action.lower(), pattern.lower())
+
+        def overlaps(pattern: str, action: str) -> bool:
+            return covers(pattern, action) or covers(action, pattern) or (pattern.endswith("*") and "*" in action)
+
+        def allows(role: Mapping[str, list[str]], action: str) -> bool:
+            excluded = any(overlaps(pattern, action) for pattern in role["notActions"])
+            return not excluded and any(covers(pattern, action) for pattern in role["actions"])
+
+        return [action for action in actions if not any(allows(role, action) for role in roles)]
 
     def for_each(self, ids: Iterable[str], *arguments: str) -> list[Any]:
         """Run a command for each resource id, concurrently, and return the outputs in order.

@@ -8,6 +8,7 @@ import re
 import threading
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 
@@ -22,6 +23,7 @@ from meshproof.provision.steps import StepContext
 try:
     import boto3
     from botocore.config import Config
+    from botocore.credentials import RefreshableCredentials
     from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
     from botocore.exceptions import ConnectionError as NoConnectionError
     from botocore.parsers import ResponseParserError
@@ -78,6 +80,28 @@ def client(service: str, region: str) -> Any:
     """Return a boto3 client. Clients are thread-safe; sessions are not."""
     with _session_lock:
         return _session().client(service, region_name=region, config=_CONFIG)
+
+
+def require_lasting_credentials(until: datetime) -> None:
+    """Raise `ProvisionError` unless the credentials are known to be valid until then.
+
+    Call it after a request, for which the SDK renews the credentials that it can.
+    """
+    with _session_lock:
+        credentials = _session().get_credentials()
+    if isinstance(credentials, RefreshableCredentials):
+        if credentials.refresh_needed((until - datetime.now(UTC)).total_seconds()):
+            raise ProvisionError(
+                "the AWS credentials could expire before the rollback; nothing was changed",
+                expected=f"valid until {until:%F %T} UTC",
+                remedy="start a new or a longer session",
+            )
+    elif credentials.token:
+        raise ProvisionError(
+            "the AWS session could expire at any time; nothing was changed",
+            observed="a session token without an expiry",
+            remedy="set AWS_CREDENTIAL_EXPIRATION, or use a profile or role from which the SDK gets the session",
+        )
 
 
 def tags_of(item: Mapping[str, Any]) -> dict[str, str]:

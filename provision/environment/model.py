@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import fields, replace
 from pathlib import Path
-from typing import Any, Literal, Self
+from typing import Any, Literal, Self, get_args
 
 import yaml
 
 from meshproof.kube.config import default_kubeconfig
-from meshproof.model.plan import Cloud, OutageSettings, Plan, RegionPlan
+from meshproof.model.plan import Cloud, OutageSettings, Plan, RegionPlan, SharedComponent
 from meshproof.model.section import adapter, setting
 from meshproof.model.tier import DECLARABLE, Tier
 from meshproof.model.values import FilePath, Soak
@@ -81,6 +81,13 @@ class Environment(Plan, kw_only=True):
     def outage_timer(self) -> bool:
         """`outages.timer`; by default true for attached clusters only."""
         return isinstance(self.provider, AttachSettings) if self.outages.timer is None else self.outages.timer
+
+    @property
+    def shared_disruption(self) -> tuple[SharedComponent, ...]:
+        """`outages.shared`; by default nothing in attached clusters, and everything in those that meshproof creates."""
+        if self.outages.shared is not None:
+            return self.outages.shared
+        return () if isinstance(self.provider, AttachSettings) else get_args(SharedComponent)
 
     def with_soak(self, text: str) -> Environment:
         """Return a copy with the value of `--soak`. Raises ProvisionError if it is invalid."""

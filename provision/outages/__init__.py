@@ -1,11 +1,13 @@
 """Inject regional outages and roll them back, even after a crash.
 
-Each outage is written to a journal before it is injected. The next run, or `meshproof heal NAME`, rolls back what a
-dead process left there. Where the provider supports it, a timer in the environment also ends the outage.
+Every fault passes through `guard`. Its rollback is recorded first: in a local `journal`, and in the environment, as
+part of the `lease` or as cloud tags. The next run, or `meshproof heal FILE`, rolls back what a dead run left. Where the
+provider supports it, a timer in the environment also ends the outage.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Protocol
 
 from meshproof.model.facts.outage import PodTermination
@@ -33,16 +35,20 @@ class Outages(Protocol):
     def modes(self) -> frozenset[OutageMode]:
         """The available outage modes."""
 
-    def begin(self, request: OutageRequest) -> tuple[PodTermination, ...]:
+    def dry_run(self, request: OutageRequest) -> None:
+        """Raise the OutageError with which its targets or its rollback would refuse the outage. Nothing is changed."""
+
+    def begin(self, request: OutageRequest, precondition: Callable[[], None]) -> tuple[PodTermination, ...]:
         """Heal any abandoned outage, inject this one, and wait until it takes effect.
 
+        `precondition` is called immediately before the injection, and refuses it by raising.
         Until `heal`, SIGTERM and SIGHUP raise KeyboardInterrupt, so that the caller's `finally` block runs.
 
         Returns:
             the termination status of pods that were shut down gracefully; empty in other modes.
 
         Raises:
-            OutageError: the injection failed and was rolled back.
+            OutageError: the outage was refused, or the injection failed and was rolled back.
         """
 
     def restore_region(self, region: str) -> tuple[str, ...]:
@@ -65,3 +71,15 @@ PARTITION_MODES = frozenset({OutageMode.ISOLATION, OutageMode.ONE_WAY})
 
 class OutageError(ProvisionError):
     """An outage could not be injected or healed."""
+
+
+def require_valid_credential(expires: datetime | None, until: datetime, *, where: str, remedy: str) -> None:
+    """Raise OutageError if a credential expires before `until`. None stands for one that has no expiry."""
+    if expires is not None and expires < until:
+        raise OutageError(
+            "no fault was injected: the credentials could expire before the rollback",
+            where=where,
+            expected=f"valid until {until.astimezone(UTC):%F %T} UTC",
+            observed=f"valid until {expires.astimezone(UTC):%F %T} UTC",
+            remedy=remedy,
+        )

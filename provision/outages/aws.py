@@ -5,16 +5,18 @@ Network ACLs are stateless, so unlike security groups they also cut established 
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
-from typing import ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Encapsulation, Plan
-from meshproof.provision.cloud.ec2 import NOT_FOUND, Ec2, Json, tags_of
-from meshproof.provision.cloud.tags import OUTAGES_TAG
+from meshproof.provision.cloud.ec2 import NOT_FOUND, Ec2, Json, require_lasting_credentials, tags_of
+from meshproof.provision.cloud.tags import OUTAGES_TAG, ROLLBACK_TAG
 from meshproof.provision.outages import OutageError, OutageRequest
 from meshproof.provision.outages.cloud import require_nodes, run_steps
-from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
+from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
+from meshproof.provision.outages.journal import Rollback
 from meshproof.provision.steps import StepContext
 
 T = TypeVar("T")
@@ -30,14 +32,25 @@ class StoppedInstances:
     region: str
     instances: list[str]
 
-    def inject(self, ec2: Ec2) -> None:
+    def verify(self, ec2: Ec2) -> None:
+        """Try the rollback as a dry run."""
+        _dry_run(ec2, "start_instances", InstanceIds=self.instances)
+        _dry_run(ec2, "delete_tags", Resources=self.instances, Tags=[{"Key": ROLLBACK_TAG}])
+
+    def inject(self, ec2: Ec2, environment: str) -> None:
         """Stop without a shutdown of the operating system, like a power failure."""
+        ec2.call("create_tags", Resources=self.instances, Tags=[{"Key": ROLLBACK_TAG, "Value": environment}])
         ec2.call("stop_instances", InstanceIds=self.instances, Force=True, SkipOsShutdown=True)
         ec2.wait_for_state(self.instances, "stopped")
 
     def apply(self) -> str:
         """Start them and wait until they run. Raises `OutageError`."""
-        _in_regions("start instances", self.account, [self.region], lambda ec2: ec2.start(self.instances))
+
+        def restore(ec2: Ec2) -> None:
+            ec2.start(self.instances)
+            ec2.call("delete_tags", Resources=self.instances, Tags=[{"Key": ROLLBACK_TAG}])
+
+        _in_regions("start instances", self.account, [self.region], restore)
         return f"{self.region}: {', '.join(self.instances)} running"
 
 
@@ -51,8 +64,16 @@ class DenyEntries:
     region: str
     entries: list[Json]
 
-    def inject(self, ec2: Ec2) -> None:
-        """Create the entries and read them back."""
+    def verify(self, ec2: Ec2) -> None:
+        """Try the rollback as a dry run."""
+        for acl, tags in self._tags().items():
+            _dry_run(ec2, "delete_network_acl_entry", NetworkAclId=acl, RuleNumber=1, Egress=False)
+            _dry_run(ec2, "delete_tags", Resources=[acl], Tags=[{"Key": ROLLBACK_TAG}, *tags])
+
+    def inject(self, ec2: Ec2, environment: str) -> None:
+        """Record the entries in tags, create them and read them back."""
+        for acl, tags in self._tags().items():
+            ec2.call("create_tags", Resources=[acl], Tags=[{"Key": ROLLBACK_TAG, "Value": environment}, *tags])
         for entry in self.entries:
             ec2.call("create_network_acl_entry", ignore="NetworkAclEntryAlreadyExists", **entry)
         ec2.step.wait_for("the deny entries", lambda: self._present(ec2) == self.entries)
@@ -69,9 +90,20 @@ class DenyEntries:
 
         def restore(ec2: Ec2) -> None:
             ec2.step.wait_for("the deny entries to disappear", partial(deleted, ec2))
+            for acl, tags in self._tags().items():
+                ec2.call("delete_tags", Resources=[acl], Tags=[{"Key": ROLLBACK_TAG}, *tags])
 
         _in_regions("restore network ACL", self.account, [self.region], restore)
         return f"{self.region}: network ACL restored"
+
+    def _tags(self) -> dict[str, list[Json]]:
+        """Return a tag with the CIDR of each rule number, by network ACL."""
+        tags: dict[str, list[Json]] = {}
+        for entry in self.entries:
+            if entry["Egress"]:
+                tag = {"Key": f"{ROLLBACK_TAG}-{entry['RuleNumber']}", "Value": entry["CidrBlock"]}
+                tags.setdefault(entry["NetworkAclId"], []).append(tag)
+        return tags
 
     def _present(self, ec2: Ec2) -> list[Json]:
         existing = [acl | entry for acl in ec2.describe("network_acls") for entry in acl["Entries"]]
@@ -93,6 +125,20 @@ class AwsOutages:
             OutageMode.ISOLATION: partial(self._plan_steps, self._isolation),
         }
 
+    def recorded_rollbacks(self, mode: OutageMode, region: str) -> list[Rollback]:
+        """Return what the tags say must be rolled back in a region. Raises OutageError."""
+        tagged = {f"tag:{ROLLBACK_TAG}": self.plan.name}
+
+        def read(ec2: Ec2) -> list[Rollback]:
+            if mode is OutageMode.ISOLATION:
+                acls = ec2.describe("network_acls", tagged)
+                return [DenyEntries(self.account, region, _recorded_entries(acl)) for acl in acls]
+            nodes = ec2.describe("instances", tagged)
+            instances = [node["InstanceId"] for node in nodes if node["State"]["Name"] != "terminated"]
+            return [StoppedInstances(self.account, region, instances)] if instances else []
+
+        return _in_regions("read rollback tags", self.account, [region], read)[0]
+
     def _plan_steps(
         self, prepare: Callable[[Ec2], StoppedInstances | DenyEntries], request: OutageRequest
     ) -> OutageSteps:
@@ -100,11 +146,21 @@ class AwsOutages:
 
         def inject() -> tuple[()]:
             _in_regions(
-                f"{request.mode.value} outage", self.account, faults, lambda ec2: faults[ec2.region].inject(ec2)
+                f"{request.mode.value} outage",
+                self.account,
+                faults,
+                lambda ec2: faults[ec2.region].inject(ec2, self.plan.name),
             )
             return ()
 
-        return OutageSteps(tuple(faults.values()), inject)
+        def verify_rollback(until: datetime) -> None:
+            def verify(ec2: Ec2) -> None:
+                faults[ec2.region].verify(ec2)
+                require_lasting_credentials(until)
+
+            _in_regions("verify the rollback before any change", self.account, faults, verify)
+
+        return OutageSteps(tuple(faults.values()), inject, verify_rollback=verify_rollback)
 
     def _nodes(self, ec2: Ec2) -> list[Json]:
         nodes = ec2.describe("instances", {f"tag:{OUTAGES_TAG}": self.plan.name, "instance-state-name": "running"})
@@ -148,12 +204,29 @@ def _deny_entries(acl: Json, cidrs: list[str], other_subnets: set[str]) -> list[
         )
     if any(entry["RuleNumber"] <= len(cidrs) for entry in acl["Entries"]):
         raise OutageError(f"rule numbers 1 to {len(cidrs)} of network ACL {name} are not free; nothing was changed")
-    deny = {"NetworkAclId": name, "Protocol": "-1", "RuleAction": "deny"}
+    return _numbered_entries(name, cidrs)
+
+
+def _recorded_entries(acl: Json) -> list[Json]:
+    tags = tags_of(acl)
+    cidrs: list[str] = []
+    while cidr := tags.get(f"{ROLLBACK_TAG}-{len(cidrs) + 1}"):
+        cidrs.append(cidr)
+    return _numbered_entries(acl["NetworkAclId"], cidrs)
+
+
+def _numbered_entries(acl: str, cidrs: list[str]) -> list[Json]:
+    deny = {"NetworkAclId": acl, "Protocol": "-1", "RuleAction": "deny"}
     return [
         deny | {"RuleNumber": number, "Egress": egress, "CidrBlock": cidr}
         for egress in (False, True)
         for number, cidr in enumerate(cidrs, 1)
     ]
+
+
+def _dry_run(ec2: Ec2, operation: str, **parameters: Any) -> None:
+    """EC2 answers a permitted dry run with the error DryRunOperation."""
+    ec2.call(operation, ignore="DryRunOperation", DryRun=True, **parameters)
 
 
 def _in_regions(name: str, account: str, regions: Iterable[str], action: Callable[[Ec2], T]) -> list[T]:

@@ -4,18 +4,23 @@ An NSG rule would leave established connections alone, and so would `allowVirtua
 the VirtualNetwork service tag matches.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from hashlib import sha256
+from itertools import permutations
 from typing import Any, ClassVar, TypeVar
 
+from meshproof.concurrency import map_concurrently
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Plan
-from meshproof.provision.cloud.azure import Az
-from meshproof.provision.cloud.tags import OUTAGES_TAG
-from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.cloud.azure import PROCESSES, Az
+from meshproof.provision.cloud.tags import OUTAGES_TAG, ROLLBACK_TAG
+from meshproof.provision.outages import OutageError, OutageRequest, require_valid_credential
 from meshproof.provision.outages.cloud import require_nodes, run_steps
+from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
 from meshproof.provision.outages.journal import Rollback
-from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -26,6 +31,11 @@ _FLAGS = {
     "allowGatewayTransit": "--allow-gateway-transit",
 }
 _PEERING = ("network", "vnet", "peering")
+_VNETS = "Microsoft.Network/virtualNetworks"
+_WRITE_TAGS = "Microsoft.Resources/tags/write"
+
+Tags = dict[str, dict[str, str]]
+"""Tags by resource id."""
 
 
 @dataclass(frozen=True)
@@ -33,14 +43,21 @@ class StoppedMachines:
     """VMs to start again, by resource id."""
 
     kind: ClassVar[str] = "azure-vms"
+    actions: ClassVar[tuple[str, ...]] = ("Microsoft.Compute/virtualMachines/start/action", _WRITE_TAGS)
 
     subscription: str
     region: str
     machines: list[str]
 
+    @property
+    def tags(self) -> Tags:
+        """The record of this rollback."""
+        return {machine: {ROLLBACK_TAG: "start"} for machine in self.machines}
+
     def apply(self) -> str:
         """Start them and wait until they run. Raises `OutageError`."""
         _run("start VMs", self.subscription, lambda az: az.for_each(self.machines, "vm", "start"))
+        _run("delete rollback tags", self.subscription, partial(_update_tags, "Delete", self.tags))
         return f"{self.region}: {len(self.machines)} VMs running"
 
 
@@ -49,14 +66,32 @@ class DeletedPeerings:
     """Both ends of each of a region's peerings, as `az network vnet list` printed them before the outage."""
 
     kind: ClassVar[str] = "azure-peerings"
+    actions: ClassVar[tuple[str, ...]] = (
+        f"{_VNETS}/peer/action",
+        f"{_VNETS}/virtualNetworkPeerings/write",
+        f"{_VNETS}/virtualNetworkPeerings/delete",
+        _WRITE_TAGS,
+    )
 
     subscription: str
     region: str
     ends: list[Json]
 
+    @property
+    def tags(self) -> Tags:
+        """The record of this rollback: "REGION NAME FLAG..." for each end, on its VNet."""
+        tags: Tags = {}
+        for end in self.ends:
+            vnet, _, name = end["id"].rsplit("/", 2)
+            flags = [field for field in _FLAGS if end.get(field)]
+            key = _peering_tag(end["remoteVirtualNetwork"]["id"])
+            tags.setdefault(vnet, {})[key] = " ".join([self.region, name, *flags])
+        return tags
+
     def apply(self) -> str:
         """Recreate the peerings and wait until all ends are Connected. Raises `OutageError`."""
         _run("restore peerings", self.subscription, lambda az: az.step.wait_for("peerings", lambda: self._restore(az)))
+        _run("delete rollback tags", self.subscription, partial(_update_tags, "Delete", self.tags))
         return f"{self.region}: {len(self.ends) // 2} VNet peerings connected"
 
     def _restore(self, az: Az) -> bool:
@@ -87,6 +122,15 @@ class AzureOutages:
     def planners(self) -> dict[OutageMode, OutagePlanner]:
         """The planner of each supported mode."""
         return {OutageMode.POWER: self._power, OutageMode.ISOLATION: self._isolation}
+
+    def recorded_rollbacks(self, mode: OutageMode, region: str) -> list[Rollback]:
+        """Return what the tags say must be rolled back for a region. Raises OutageError."""
+        if mode is OutageMode.ISOLATION:
+            ends = list(_recorded_ends(self._opted_in("network", "vnet", "list"), region))
+            return [DeletedPeerings(self.subscription, region, ends)] if ends else []
+        tagged = [vm for vm in self._opted_in("vm", "list") if ROLLBACK_TAG in vm["tags"]]
+        machines = [vm["id"] for vm in tagged if vm["location"] == region]
+        return [StoppedMachines(self.subscription, region, machines)] if machines else []
 
     def _power(self, request: OutageRequest) -> OutageSteps:
         """Power off. Deallocation would shut the guest down cleanly, erase local disks and release the capacity."""
@@ -136,13 +180,62 @@ class AzureOutages:
         return [item for item in resources if (item.get("tags") or {}).get(OUTAGES_TAG) == self.plan.name]
 
     def _plan_steps(
-        self, request: OutageRequest, rollbacks: Sequence[Rollback], action: Callable[[Az], object]
+        self,
+        request: OutageRequest,
+        rollbacks: Sequence[StoppedMachines | DeletedPeerings],
+        action: Callable[[Az], object],
     ) -> OutageSteps:
         def inject() -> tuple[()]:
+            for rollback in rollbacks:
+                _run("write rollback tags", self.subscription, partial(_update_tags, "Merge", rollback.tags))
             _run(f"{request.mode.value} outage", self.subscription, action)
             return ()
 
-        return OutageSteps(tuple(rollbacks), inject)
+        def verify(until: datetime, az: Az) -> None:
+            for rollback in rollbacks:
+                map_concurrently(partial(_require_actions, az, rollback.actions), rollback.tags, limit=PROCESSES)
+            # Whether az could renew the token is unknown: after a federated login, it cannot.
+            expires = datetime.fromtimestamp(az("account", "get-access-token", "--query", "expires_on") or 0, UTC)
+            require_valid_credential(expires, until, where="az", remedy="run `az login`, with version 2.54 or later")
+
+        def verify_rollback(until: datetime) -> None:
+            _run("verify the rollback before any change", self.subscription, partial(verify, until))
+
+        return OutageSteps(tuple(rollbacks), inject, verify_rollback=verify_rollback)
+
+
+def _require_actions(az: Az, actions: Sequence[str], resource: str) -> None:
+    if denied := az.denied_actions(resource, actions):
+        raise OutageError(
+            "the rollback would be denied; nothing was changed",
+            where=resource,
+            expected=", ".join(denied),
+            remedy='assign the role of "Inject outages" in the manual',
+        )
+
+
+def _update_tags(operation: str, tags: Tags, az: Az) -> None:
+    def update(resource: str) -> None:
+        pairs = [f"{key}={value}" for key, value in tags[resource].items()]
+        az("tag", "update", "--resource-id", resource, "--operation", operation, "--tags", *pairs)
+
+    map_concurrently(update, tags, limit=PROCESSES)
+
+
+def _peering_tag(remote_vnet: str) -> str:
+    """Return the tag name for the peering with a VNet, whose id may be longer than a tag's value."""
+    return f"{ROLLBACK_TAG}-{sha256(remote_vnet.lower().encode()).hexdigest()[:12]}"
+
+
+def _recorded_ends(vnets: list[Json], region: str) -> Iterator[Json]:
+    for vnet, remote in permutations(vnets, 2):
+        match vnet["tags"].get(_peering_tag(remote["id"]), "").split():
+            case [lost, name, *flags] if lost == region:
+                end = {
+                    "id": f"{vnet['id']}/virtualNetworkPeerings/{name}",
+                    "remoteVirtualNetwork": {"id": remote["id"]},
+                }
+                yield end | {field: field in flags for field in _FLAGS}
 
 
 def _create_peering(az: Az, end: Json) -> None:

@@ -1,4 +1,4 @@
-"""Helpers for outages through the AWS and Azure APIs. These have no timer: only the journal ends them."""
+"""Helpers for outages through the AWS and Azure APIs. These have no timer: only a run or `heal` ends them."""
 
 from collections.abc import Callable, Iterable
 from functools import partial

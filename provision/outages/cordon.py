@@ -1,17 +1,16 @@
-"""Cordon a node temporarily, with a journal entry that uncordons it after a crash."""
+"""Plan to cordon a node. An annotation tells this cordon from an administrator's."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import ClassVar
 
-from meshproof.kube.cluster import Cluster
-from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError
-from meshproof.provision.outages.journaled import journaled
+from meshproof.provision.outages.guard import OutageSteps
 
 NODES = "/api/v1/nodes"
+CORDONED = "meshproof/cordoned"
 
 
 @dataclass(frozen=True)
@@ -26,39 +25,36 @@ class UncordonNode:
     node: str
 
     def apply(self) -> str:
-        """Uncordon the node if it is still cordoned. Raises OutageError."""
+        """Uncordon the node if a run has cordoned it. Raises OutageError."""
         subject = f"{self.region}: node {self.node}"
         with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
-            if not is_cordoned(api, self.node):
-                return f"{subject} is not cordoned"
-            api.patch(f"{NODES}/{self.node}", {"spec": {"unschedulable": None}})
+            if CORDONED not in (_read_node(api, self.node)["metadata"].get("annotations") or {}):
+                return f"{subject} is not cordoned by a run"
+            changes = {"metadata": {"annotations": {CORDONED: None}}, "spec": {"unschedulable": None}}
+            api.patch(f"{NODES}/{self.node}", changes)
         return f"{subject} uncordoned"
 
 
-@contextmanager
-def node_cordoned(fleet: Fleet, region: str, node: str) -> Iterator[None]:
-    """Keep a node cordoned for the duration of the block.
+def plan_cordon(handle: ClusterHandle, node: str) -> OutageSteps:
+    """Plan to cordon a node, unless it is cordoned already. The rollback needs the same permission as the cordon."""
 
-    Raises:
-        OutageError: the node is already cordoned, or an API request failed.
-    """
-    handle = fleet.cluster(region)
-    with journaled(fleet) as record:
+    def inject() -> tuple[()]:
         with connected(handle, OutageError) as api:
-            if is_cordoned(api, node):
+            if _read_node(api, node)["spec"].get("unschedulable"):
                 raise OutageError(
                     "the node is already cordoned",
-                    where=f"{region}: node {node}",
+                    where=f"{handle.region}: node {node}",
                     cause="a drain is in progress",
                     remedy=f"try again later, or kubectl --context {handle.context} uncordon {node}",
                 )
-            record(f"{node} of {region} cordoned", [UncordonNode(region, handle.kubeconfig, handle.context, node)])
-            api.patch(f"{NODES}/{node}", {"spec": {"unschedulable": True}})
-        yield
+            changes = {"metadata": {"annotations": {CORDONED: "true"}}, "spec": {"unschedulable": True}}
+            api.patch(f"{NODES}/{node}", changes)
+        return ()
+
+    return OutageSteps((UncordonNode(handle.region, handle.kubeconfig, handle.context, node),), inject)
 
 
-def is_cordoned(api: Cluster, node: str) -> bool:
-    """Return whether the node exists and is unschedulable. Raises ApiError."""
-    # The verifier's RBAC role grants list on nodes, but not get.
-    nodes = api.items(NODES, fieldSelector=f"metadata.name={node}")
-    return any(each["spec"].get("unschedulable") for each in nodes)
+def _read_node(api: Cluster, node: str) -> KubeObject:
+    """Return the Node; an empty one if it does not exist. The verifier may list nodes, but not get them."""
+    nodes = api.get(NODES, fieldSelector=f"metadata.name={node}")["items"]
+    return dict(nodes[0]) if nodes else {"metadata": {}, "spec": {}}

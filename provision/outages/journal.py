@@ -29,6 +29,7 @@ KINDS = {
     "azure-vms": "meshproof.provision.outages.azure:StoppedMachines",
     "lab": "meshproof.lab.outages:LabRollback",
     "partition": "meshproof.provision.outages.partition:NftPartition",
+    "peering-routes": "meshproof.scenarios.peering_loss:RestoreRoutes",
     "replicas": "meshproof.provision.outages.replicas:RestoreReplicas",
     "probe-pods": "meshproof.provision.outages.probe_pods:DeleteProbePods",
     "schedulable": "meshproof.provision.outages.cordon:UncordonNode",
@@ -53,6 +54,12 @@ class Rollback(Protocol):
 
     def apply(self) -> str:
         """Roll back idempotently, verify the result, and describe it in one line. Raises `OutageError`."""
+
+
+def apply_rollback(action: Rollback) -> str:
+    """Apply a rollback, and log that. Raises `OutageError`."""
+    with timed(f"roll back {action.kind} in {action.region}", change=True):
+        return action.apply()
 
 
 def to_json(rollback: Rollback) -> dict[str, Any]:
@@ -160,8 +167,7 @@ class Journal:
             if action in deferred:
                 continue
             try:
-                with timed(f"roll back {entry.outage} in {action.region}", change=True):
-                    healed.append(action.apply())
+                healed.append(apply_rollback(action))
             except OutageError as error:
                 failed.append(action)
                 errors.append(str(error))

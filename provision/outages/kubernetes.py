@@ -1,12 +1,12 @@
 """Inject outages through the Kubernetes API: kill or delete pods, scale to zero, or partition a region."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.scope import mesh_namespaces
-from meshproof.analysis.survival.impact import SINGLE_POD_MODES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of
 from meshproof.model.facts.outage import PodTermination
@@ -14,7 +14,7 @@ from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.plan import BgpTopology, Cni, RegionPlan
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest
-from meshproof.provision.outages.journaled import OutagePlanner, OutageSteps
+from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
 from meshproof.provision.outages.partition import plan_partition
 from meshproof.provision.outages.pods import (
     TargetPods,
@@ -28,10 +28,12 @@ from meshproof.provision.outages.replicas import (
     DEPLOYMENTS,
     STATEFUL_SETS,
     RestoreReplicas,
+    require_timers,
     scale,
     scale_to_zero,
     snapshot_replicas,
     start_timer,
+    verify_scaling,
     with_timer,
 )
 
@@ -58,18 +60,10 @@ class KubernetesOutages:
         return {
             **dict.fromkeys(partitions, partial(plan_partition, self._fleet)),
             OutageMode.PODS: self._all_pods,
-            OutageMode.POD_EACH: lambda request: OutageSteps((), partial(self._first_pods, request, killed=True)),
-            OutageMode.SHUTDOWN: lambda request: OutageSteps((), partial(self._first_pods, request, killed=False)),
+            OutageMode.POD_EACH: partial(self._first_pods, killed=True),
+            OutageMode.SHUTDOWN: partial(self._first_pods, killed=False),
             OutageMode.ROUTING: lambda request: OutageSteps((), partial(self._routing, request)),
         }
-
-    def check_targets(self, request: OutageRequest) -> None:
-        """Raise the OutageError with which the outage would be refused because of its database pods. Read-only."""
-        for region in request.regions:
-            if request.mode is OutageMode.PODS:
-                self._controllers(region)
-            elif request.mode in SINGLE_POD_MODES:
-                self._first_pod(region)
 
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
         """Pause any operator, kill all database pods, and scale their StatefulSets to zero or delete them."""
@@ -79,13 +73,18 @@ class KubernetesOutages:
         operators = [each for each in rollbacks if each.resource == DEPLOYMENTS]
         stateful_sets = [each for each in rollbacks if each.resource == STATEFUL_SETS]
 
-        def inject() -> tuple[PodTermination, ...]:
+        def start_timers() -> None:
             for workload in rollbacks:
                 start_timer(
                     self._fleet, workload, request.ttl + OPERATOR_DELAY if workload in operators else request.ttl
                 )
+
+        def pause_operators() -> None:
             for operator in operators:
                 scale_to_zero(self._fleet.cluster(operator.region), operator)
+
+        def inject() -> tuple[PodTermination, ...]:
+            require_timers(self._fleet, rollbacks)
             targets = [self._pods(region) for region in request.regions]
             kill_all(targets)
             for workload in stateful_sets:
@@ -98,7 +97,15 @@ class KubernetesOutages:
             wait_for_termination(targets)
             return ()
 
-        return OutageSteps(rollbacks, inject)
+        prepare: list[Callable[[], None]] = [start_timers] if self._fleet.outage_timer else []
+        if operators:
+            prepare.append(pause_operators)
+        return OutageSteps(
+            rollbacks,
+            inject,
+            prepare=tuple(prepare),
+            verify_rollback=lambda _until: verify_scaling(self._fleet, rollbacks),
+        )
 
     def _controllers(self, region: str) -> list[RestoreReplicas]:
         """Return the workloads that would recreate a region's pods, in the order in which to restore them."""
@@ -120,7 +127,12 @@ class KubernetesOutages:
             )
         return workloads
 
-    def _first_pods(self, request: OutageRequest, *, killed: bool) -> tuple[PodTermination, ...]:
+    def _first_pods(self, request: OutageRequest, *, killed: bool) -> OutageSteps:
+        for region in request.regions:
+            self._first_pod(region)  # refuses a pod that might not return
+        return OutageSteps((), partial(self._delete_first_pods, request, killed=killed))
+
+    def _delete_first_pods(self, request: OutageRequest, *, killed: bool) -> tuple[PodTermination, ...]:
         """Delete each region's first database pod, after a SIGKILL if `killed`."""
         targets = [self._first_pod(region) for region in request.regions]
         if killed:

@@ -8,6 +8,7 @@ so that all nodes are cut at once and a restarted container never cuts its node 
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from ipaddress import collapse_addresses
 from math import ceil
 from typing import ClassVar
@@ -20,7 +21,7 @@ from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT, ClusterHandle, Fleet,
 from meshproof.model.plan import Plan
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError, OutageRequest, jobs
-from meshproof.provision.outages.journaled import OutageSteps
+from meshproof.provision.outages.guard import OutageSteps
 
 CONTAINER = "partition"
 
@@ -61,11 +62,18 @@ def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
         NftPartition(handle.region, handle.kubeconfig, handle.context, fleet.probe_namespace, name)
         for handle in map(fleet.cluster, request.regions)
     )
+    started = time.monotonic()
+    pods: list[tuple[NftPartition, KubeObject]] = []
+
+    def start_pods() -> None:
+        startup = len(partitions) * jobs.START_TIMEOUT + 2 * DEFAULT_REQUEST_TIMEOUT + request.ttl
+        for each in partitions:
+            pods.extend((each, pod) for pod in _deploy(fleet, each, ceil(startup.total_seconds())))
+
+    def verify_rollback(_until: datetime) -> None:
+        _run_nft(pods, "list tables")  # there are no pods before `start_pods`
 
     def inject() -> tuple[PodTermination, ...]:
-        started = time.monotonic()
-        startup = (len(partitions) * jobs.START_TIMEOUT + 2 * DEFAULT_REQUEST_TIMEOUT).total_seconds()
-        pods = [(each, pod) for each in partitions for pod in _deploy(fleet, each, ceil(startup))]
         _run_nft(pods, ruleset(fleet.plan, request, name))
         lifetime = ceil(time.monotonic() - started + request.ttl.total_seconds()) + 1
         for each in partitions:
@@ -73,7 +81,7 @@ def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
                 api.patch(f"{jobs.jobs_path(each.namespace)}/{name}", {"spec": {"activeDeadlineSeconds": lifetime}})
         return ()
 
-    return OutageSteps(partitions, inject)
+    return OutageSteps(partitions, inject, prepare=(start_pods,), verify_rollback=verify_rollback)
 
 
 def ruleset(plan: Plan, request: OutageRequest, table: str) -> str:

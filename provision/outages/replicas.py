@@ -1,7 +1,6 @@
 """Scale Deployments and StatefulSets to zero and restore their replica counts."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import ClassVar
@@ -13,7 +12,6 @@ from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.incluster import python_container
 from meshproof.provision.outages import OutageError, jobs
-from meshproof.provision.outages.journaled import journaled
 
 DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
 
@@ -127,35 +125,35 @@ def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name
     return workload
 
 
-@contextmanager
-def deployment_scaled_to_zero(
-    fleet: Fleet, region: str, namespace: str, name: str, operator: tuple[str, str] | None = None
-) -> Iterator[None]:
-    """Scale a Deployment to zero for the duration of the block, then wait until all replicas are Ready again.
+def require_timers(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
+    """Raise OutageError if a timer has fired or stopped since it was started."""
+    for workload in workloads:
+        if not workload.timer:
+            continue
+        with connected(fleet.cluster(workload.region), OutageError) as api:
+            pods = jobs.outage_pods(api, workload.timer_namespace, workload.timer)
+        if not any(map(jobs.is_running, pods)):
+            raise OutageError("no fault was injected: the timer no longer runs", where=f"{workload.region}: {workload}")
 
-    `operator` is the (namespace, name) of a Deployment that would undo this. It is stopped first and restored last.
 
-    Raises:
-        OutageError: scaling failed or timed out.
-    """
-    handle, ttl = fleet.cluster(region), timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence
-    with journaled(fleet) as record:
-        workload = with_timer(fleet, snapshot_replicas(handle, namespace, DEPLOYMENTS, name))
-        paused = (
-            [with_timer(fleet, snapshot_replicas(handle, operator[0], DEPLOYMENTS, operator[1]))] if operator else []
-        )
-        record(f"{name} of {region} scaled to zero", [workload, *paused])
-        for each in (*paused, workload):
-            start_timer(fleet, each, ttl)
-        try:
-            for each in (*paused, workload):
-                scale_to_zero(handle, each)
-            yield
-        finally:
-            workload.apply()  # before the journal heals, in order to wait for Ready pods
-            _wait(
-                handle, workload, "Ready", lambda pods: sum(map(_is_ready, pods)) >= workload.replicas, SCALE_UP_TIMEOUT
-            )
+def verify_scaling(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
+    """Raise OutageError unless each rollback passes a dry run, and would restore the count that the owner last set."""
+    for workload in workloads:
+        with connected(fleet.cluster(workload.region), OutageError) as api:
+            current = api.get(f"{workload.path}/scale")
+            if (actual := current["spec"].get("replicas", 0)) not in (0, workload.replicas):  # 0: a paused operator
+                raise OutageError(
+                    "no fault was injected: the workload has just been scaled",
+                    where=f"{workload.region}: {workload}",
+                    observed=f"from {workload.replicas} to {actual} replicas",
+                )
+            current["metadata"].pop("resourceVersion", None)
+            api.update(f"{workload.path}/scale", {**current, "spec": {"replicas": workload.replicas}}, dryRun="All")
+
+
+def wait_until_ready(handle: ClusterHandle, workload: RestoreReplicas) -> None:
+    """Wait until all replicas of a restored workload are Ready. Raises OutageError."""
+    _wait(handle, workload, "Ready", lambda pods: sum(map(_is_ready, pods)) >= workload.replicas, SCALE_UP_TIMEOUT)
 
 
 def scale_to_zero(handle: ClusterHandle, workload: RestoreReplicas) -> None:

@@ -34,12 +34,13 @@ from meshproof.provision.identity import (
 )
 from meshproof.provision.outages.cloud import heal_before_attaching
 from meshproof.provision.outages.journal import journal_of
+from meshproof.provision.outages.recovery import cloud_outages
 from meshproof.provision.ssh_command import node_command
 
 if TYPE_CHECKING:
     from meshproof.provision.environment.model import Environment
     from meshproof.provision.outages import Outages
-    from meshproof.provision.outages.journaled import OutagePlanner
+    from meshproof.provision.outages.guard import Guard, OutagePlanner
     from meshproof.provision.progress import Progress
 
 CNI_CAPABILITIES = {
@@ -102,12 +103,12 @@ class AttachProvider:
     def down(self, fleet: Fleet) -> None:
         """Do nothing: the probe runtime removes its own objects."""
 
-    def outages(self, fleet: Fleet) -> Outages:
+    def outages(self, guard: Guard) -> Outages:
         """Combine cloud and Kubernetes outages. For isolation, Kubernetes takes precedence because it has a timer."""
-        from meshproof.provision.outages.journaled import JournaledOutages
+        from meshproof.provision.outages.guard import GuardedOutages
         from meshproof.provision.outages.kubernetes import KubernetesOutages
 
-        return JournaledOutages(fleet, cloud_planners(fleet) | KubernetesOutages(fleet).planners)
+        return GuardedOutages(guard, cloud_planners(guard.fleet) | KubernetesOutages(guard.fleet).planners)
 
     def networks(self, fleet: Fleet) -> CloudNetworks:
         """Read the VPC facts from the cloud API or the `cloud_facts` file; failing that, return a gap per region.
@@ -184,6 +185,9 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
         Capability.POLICY: environment.protects_database,
         Capability.CLOUD_NETWORK: environment.underlay.cloud_facts,
         Capability.DATABASE: environment.database and environment.database.access,
+        Capability.DNS_DISRUPTION: "dns" in environment.shared_disruption,
+        Capability.CNI_DISRUPTION: "cni" in environment.shared_disruption,
+        Capability.NODE_DISRUPTION: "nodes" in environment.shared_disruption,
     }
     return frozenset(
         {CNI_CAPABILITIES[environment.cni], *(capability for capability, section in enabled.items() if section)}
@@ -202,14 +206,7 @@ def cloud_planners(fleet: Fleet) -> dict[OutageMode, OutagePlanner]:
     """Return the planners of the outage modes allowed through the cloud API."""
     if (account := fleet.cloud_account) is None:
         return {}
-    if account.cloud == "aws":
-        from meshproof.provision.outages.aws import AwsOutages
-
-        planners = AwsOutages(fleet.plan, account.id).planners
-    else:
-        from meshproof.provision.outages.azure import AzureOutages
-
-        planners = AzureOutages(fleet.plan, account.id).planners
+    planners = cloud_outages(fleet).planners
     return {mode: planners[mode] for mode in account.outage_modes}
 
 

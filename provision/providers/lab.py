@@ -40,6 +40,7 @@ from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.provider import LabSettings
 from meshproof.provision.errors import EnvironmentSpecError, ProvisionError
 from meshproof.provision.lab_options import IMAGES_VARIABLE, PolicyPeers
+from meshproof.provision.outages.guard import Guard, GuardedOutages
 from meshproof.provision.progress import NoProgress
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ class LabProvider:
         grant_added_suites(topology.plan, lab.folder.admin_kubeconfig)
         profile = profile_of(topology)
         access = database_access(lab.folder.pki) if topology.database else None
+        restarts_cni = topology.cni is not Cni.NATIVE and "cni" in environment.shared_disruption
         return Fleet(
             plan=environment.plan(),
             provider=self.name,
@@ -99,7 +101,7 @@ class LabProvider:
             full_mesh_limit=environment.probes.full_mesh_limit,
             vantage_points=LabAccess(lab).vantage_points(),
             database=access,
-            outage_modes=frozenset(OutageMode) - ({OutageMode.ROUTING} if topology.cni is Cni.NATIVE else set()),
+            outage_modes=frozenset(OutageMode) - (set() if restarts_cni else {OutageMode.ROUTING}),
         )
 
     def persist(
@@ -153,12 +155,11 @@ class LabProvider:
             else:
                 leftover.unlink()
 
-    def outages(self, fleet: Fleet) -> Outages:
+    def outages(self, guard: Guard) -> Outages:
         """Return the lab's outage injector. Raises `ProvisionError` if the lab is down."""
         from meshproof.lab.outages import LabOutages
-        from meshproof.provision.outages.journaled import JournaledOutages
 
-        return JournaledOutages(fleet, LabOutages(_lab(fleet), fleet).planners)
+        return GuardedOutages(guard, LabOutages(_lab(guard.fleet), guard.fleet).planners)
 
     def networks(self, fleet: Fleet) -> CloudNetworks:
         """Derive the VPC facts from the current links, routes and rules of the lab's VPC routers."""
@@ -236,6 +237,9 @@ def _capabilities(profile: Profile, topology: LabTopology, environment: Environm
         Capability.DATABASE_PODS: environment.database,
         Capability.DATABASE: environment.database and topology.database,
         Capability.POLICY: environment.protects_database,
+        Capability.DNS_DISRUPTION: "dns" in environment.shared_disruption,
+        Capability.CNI_DISRUPTION: "cni" in environment.shared_disruption,
+        Capability.NODE_DISRUPTION: "nodes" in environment.shared_disruption,
     }
     return frozenset(each for each in profile.capabilities | {Capability.DATABASE} if conditions.get(each, True))
 

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 from meshproof import Plan, Verdict, requirement
 from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.model import disruption
 from meshproof.model.plan import mesh_name
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.control_plane_outage import ControlPlaneOutage, connected_to, in_ipcache
@@ -21,7 +22,7 @@ MAX_POD_ATTEMPTS = 3
 CAUSE = "the datapath depends on the control plane of another cluster"
 
 
-@requirement("MESH-CP-010", disruptive=True)
+@requirement("MESH-CP-010", disrupts=disruption.STOP_MESH_CONTROL_PLANE)
 def test_traffic_continues_during_outage(
     plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
 ) -> Verdict:
@@ -48,7 +49,7 @@ def test_traffic_continues_during_outage(
     )
 
 
-@requirement("MESH-CP-010", needs=["tunnel-map"], disruptive=True)
+@requirement("MESH-CP-010", needs=["tunnel-map"], disrupts=disruption.STOP_MESH_CONTROL_PLANE)
 def test_other_clusters_stay_connected(
     plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
 ) -> Verdict:
@@ -75,7 +76,7 @@ def test_other_clusters_stay_connected(
     )
 
 
-@requirement("MESH-CP-011", needs=["bgp"], disruptive=True)
+@requirement("MESH-CP-011", needs=["bgp"], disrupts=disruption.STOP_MESH_CONTROL_PLANE)
 def test_new_pod_is_reachable_after_recovery(
     plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
 ) -> Verdict:
@@ -87,7 +88,7 @@ def test_new_pod_is_reachable_after_recovery(
     )
 
 
-@requirement("MESH-CP-011", needs=["tunnel-map"], disruptive=True)
+@requirement("MESH-CP-011", needs=["tunnel-map"], disrupts=disruption.STOP_MESH_CONTROL_PLANE)
 def test_ipcache_converges_after_recovery(
     plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
 ) -> Verdict:

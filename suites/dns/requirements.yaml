@@ -193,8 +193,8 @@ requirements:
     method:
       observation: >-
         Computes the longest cache lifetime of each remote zone's records from the `ttl` and `cache` settings of both
-        clusters, including `serve_stale`. Deletes the last database pod of the first region and polls its name from the
-        other regions.
+        clusters, including `serve_stale`. Deletes the first database pod of the first region and polls its name from
+        the other regions.
       met: >-
         The cache lifetime, and the time until every observer resolves the new IP, are within `budgets.dns_change`. A
         pod that keeps its IP produces a remark.

@@ -5,6 +5,9 @@ from datetime import timedelta
 from meshproof import Plan, Verdict, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.kube.cluster import Cluster
+from meshproof.model import disruption
+from meshproof.model.catalogue import missing_capability_verdict
+from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.dns_outage import RESOLVER_TIMEOUT, DnsOutage
 from meshproof.scenarios.pod_churn import PodChurn
@@ -14,10 +17,13 @@ MONITOR_DURATION = timedelta(seconds=1.5)
 """Long enough for more than one sample per observer."""
 
 
-@requirement("NET-DNS-011", needs=["database-pods"], disruptive=True)
+@requirement("NET-DNS-011", needs=["database-pods"], disrupts=disruption.DELETE_DATABASE_POD)
 def test_recreated_pod_resolves_to_new_ip(
-    plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
+    plan: Plan, fleet: Fleet, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
 ) -> Verdict:
+    has_data = Capability.DATABASE_WORKLOAD in fleet.effective_capabilities
+    if has_data and (no_login := missing_capability_verdict(fleet, frozenset({Capability.DATABASE}))):
+        return no_login  # only the database can tell whether it can spare a node
     region, budget = plan.regions[0].name, plan.budgets.dns_change
     observers = churn.remote_observers(outside=region)
     name, address = nameservers.member(region)
@@ -39,7 +45,7 @@ def test_recreated_pod_resolves_to_new_ip(
     return check_convergence(expected, churn.history)
 
 
-@requirement("NET-DNS-014", disruptive=True)
+@requirement("NET-DNS-014", disrupts=disruption.DELETE_DNS_POD)
 def test_resolution_survives_server_loss(
     plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
 ) -> Verdict:
@@ -56,7 +62,7 @@ def test_resolution_survives_server_loss(
     return check_convergence(expected, churn.history)
 
 
-@requirement("NET-DNS-015", disruptive=True)
+@requirement("NET-DNS-015", disrupts=disruption.STOP_DNS)
 def test_local_names_survive_remote_dns_outage(
     plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
 ) -> Verdict:
@@ -77,7 +83,7 @@ def test_local_names_survive_remote_dns_outage(
     return check_convergence(expected, churn.history)
 
 
-@requirement("NET-DNS-016", disruptive=True)
+@requirement("NET-DNS-016", disrupts=disruption.DELETE_ALL_DNS_PODS)
 def test_forwarding_survives_server_restart(
     plan: Plan, churn: PodChurn, nameservers: DnsOutage, evidence: Evidence
 ) -> Verdict:

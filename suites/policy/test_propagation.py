@@ -38,6 +38,7 @@ from meshproof.analysis.policy.conformance.observed import (
     resolve_trials,
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.model import disruption
 from meshproof.model.facts import Enforcement, PeerKind, Policies, PolicyRemoval, ProbeMode
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts
@@ -160,7 +161,7 @@ def _established_warnings(enforcement: Enforcement) -> Iterator[str]:
             yield f"established connections to pods of {regions} {text} under the new policy ({len(group)} tested)"
 
 
-@requirement("NET-POL-017", needs=["policy", "disruption"], disruptive=True)
+@requirement("NET-POL-017", needs=["policy", "disruption"], disrupts=disruption.ISOLATE_TEST_PODS)
 def test_policy_deletion_restores_connectivity(
     plan: Plan, policies: Policies, policy_removal: PolicyRemoval, evidence: Evidence
 ) -> Verdict:

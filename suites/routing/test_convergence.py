@@ -8,6 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from meshproof import Plan, RegionRef, Subject, Verdict, not_applicable, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import is_reflector, remote_blocks
+from meshproof.model import disruption
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
 from meshproof.model.facts import (
     Addressing,
@@ -17,7 +18,7 @@ from meshproof.model.facts import (
 from meshproof.model.layer import Layer
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.runtime.probe_pods import ProbePod
-from meshproof.scenarios.control_plane_outage import in_ipcache
+from meshproof.scenarios.control_plane_outage import ControlPlaneOutage, in_ipcache
 from meshproof.scenarios.node_drain import NodeDrain
 from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.storage.evidence import Evidence
@@ -26,7 +27,7 @@ IPAM_TIMEOUT = timedelta(seconds=5)
 """The time allowed for Calico IPAM to record or release a block affinity."""
 
 
-@requirement("NET-ROUTE-017", needs=["bgp"], disruptive=True)
+@requirement("NET-ROUTE-017", needs=["bgp"], disrupts=disruption.CHURN_ROUTES)
 def test_routes_converge_within_budget(
     plan: Plan, inventory: Inventory, churn: PodChurn, evidence: Evidence
 ) -> Verdict:
@@ -89,7 +90,7 @@ def claim_and_release(
         churn.record_gap(host.region, f"the withdrawal of {block}", reason)
 
 
-@requirement("NET-ROUTE-017", needs=["tunnel-map"], disruptive=True)
+@requirement("NET-ROUTE-017", needs=["tunnel-map"], disrupts=disruption.CHURN_ROUTES)
 def test_ipcache_converges_within_budget(plan: Plan, churn: PodChurn, evidence: Evidence) -> Verdict:
     region, budget = plan.regions[0], plan.budgets.convergence
     existing = churn.probe_pods(on_host=False, inside=region.name)[-1]
@@ -111,7 +112,7 @@ def test_ipcache_converges_within_budget(plan: Plan, churn: PodChurn, evidence: 
     )
 
 
-@requirement("NET-ROUTE-017", disruptive=True)
+@requirement("NET-ROUTE-017", disrupts=disruption.CORDON_NODE)
 def test_drained_node_stays_reachable(plan: Plan, churn: PodChurn, drain: NodeDrain, evidence: Evidence) -> Verdict:
     budget = plan.budgets.convergence
     expected = (
@@ -158,9 +159,14 @@ def drain_and_uncordon(
     churn.await_convergence(subject, observers, churn.reachable(new_pod), appears=True, budget=budget)
 
 
-@requirement("NET-ROUTE-021", disruptive=True)
+@requirement("NET-ROUTE-021", disrupts=disruption.DELETE_CNI_AGENT)
 def test_routes_recover_after_agent_restart(
-    plan: Plan, inventory: Inventory, addressing: Addressing, churn: PodChurn, evidence: Evidence
+    plan: Plan,
+    inventory: Inventory,
+    addressing: Addressing,
+    churn: PodChurn,
+    control_plane: ControlPlaneOutage,
+    evidence: Evidence,
 ) -> Verdict:
     region, budget = plan.regions[0], plan.budgets.convergence
     host = churn.probe_pods(on_host=True, inside=region.name)[-1]
@@ -178,7 +184,7 @@ def test_routes_recover_after_agent_restart(
     if all(
         churn.check_baseline(region.name, pods, condition, what=subject) for subject, pods, condition, *_ in expected
     ):
-        churn.restart_routing_agent(region.name, host.node, within=budget)
+        control_plane.restart_agent(region.name, host.node, within=budget)
         restarted = time.monotonic()
         for subject, pods, condition, cause, layer in expected:
             churn.await_convergence(

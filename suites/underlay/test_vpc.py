@@ -22,6 +22,7 @@ from meshproof.analysis.underlay.vpc import (
     trace_egress,
     trace_to_region,
 )
+from meshproof.model import disruption
 from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -35,6 +36,7 @@ from meshproof.model.facts import (
     RouteTarget,
 )
 from meshproof.model.facts.findings import gap_findings
+from meshproof.model.fleet import Fleet, VantageKind
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import Plan, RegionPlan
@@ -346,9 +348,11 @@ def _instance_name(instance: Instance) -> str:
     return ObjectRef(instance.region, f"instance {instance.node or instance.address}")
 
 
-@requirement("NET-UNDR-008", tested_if="the provider can remove a peering, which only a lab can", disruptive=True)
-def test_peering_loss_disconnects_only_its_pair(plan: Plan, peerings: PeeringOutage, evidence: Evidence) -> Verdict:
-    if not peerings.is_supported:
+@requirement("NET-UNDR-008", disrupts=disruption.REMOVE_PEERING)
+def test_peering_loss_disconnects_only_its_pair(
+    plan: Plan, fleet: Fleet, peerings: PeeringOutage, evidence: Evidence
+) -> Verdict:
+    if not any(point.kind is VantageKind.ROUTER for point in fleet.vantage_points):
         reason = "needs a lab: this provider cannot remove a peering"
         return not_tested("removing a peering disconnects only its own pair of regions", reason, opt_in=True)
     a, b = (region.name for region in plan.regions[:2])

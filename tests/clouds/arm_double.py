@@ -21,6 +21,7 @@ VM, VNET = "Microsoft.Compute/virtualMachines", "Microsoft.Network/virtualNetwor
 NIC, PUBLIC_IP = "Microsoft.Network/networkInterfaces", "Microsoft.Network/publicIPAddresses"
 DISK = "Microsoft.Compute/disks"
 PEERING = f"{VNET}/virtualNetworkPeerings"
+TAGS = "/providers/Microsoft.Resources/tags/default"
 SUCCEEDED = {"provisioningState": "Succeeded"}
 SKU = {
     "name": "Standard_D4s_v5",
@@ -89,6 +90,11 @@ class ArmDouble(CloudDouble):
         if not path.startswith(f"{SCOPE}/"):
             return reply(self._login(path))
         self.inject(f"{method} {path}")
+        if path.endswith("/providers/Microsoft.Authorization/permissions"):
+            self._require("Microsoft.Authorization/permissions", "read")
+            return reply({"value": [{"actions": sorted(self.granted), "notActions": []}]})
+        if method == "PATCH" and path.endswith(TAGS):
+            return self._update_tags(path.removesuffix(TAGS), request.json)
         self._require(type_of(path), {"GET": "read", "PUT": "write", "DELETE": "delete", "POST": "action"}[method])
         if method == "GET":
             if "/operationresults/" in path.lower() or "monitor" in request.args:
@@ -105,6 +111,15 @@ class ArmDouble(CloudDouble):
             return self._deploy(path, body["properties"]["template"])
         body = self.put(path, request.json)
         return reply(body) if type_of(path) == GROUP else self._operation(path, body)
+
+    def _update_tags(self, path, body):
+        self._require("Microsoft.Resources/tags", "write")
+        resource = self._get(path)
+        given = body["properties"]["tags"].items()
+        current = resource["tags"].items()
+        resource["tags"] = dict({"Merge": [*current, *given], "Delete": current - given}[body["operation"]])
+        self.changed(f"tag {path}")
+        return reply({"id": path + TAGS, "properties": {"tags": resource["tags"]}})
 
     def _login(self, path):
         if path.endswith("/openid-configuration"):

@@ -114,6 +114,8 @@ class Ec2Double(CloudDouble):
         self.inject(f"{region} {action}")
         if self._service != "sts":
             self._authorize(region, action, request.form)
+        if request.form.get("DryRun") == "true":
+            raise CloudApiError(412, "DryRunOperation", "the request is permitted")
         if action == "GetServiceQuota":
             code = json.loads(request.data)["QuotaCode"]
             name, value = ("vCPUs", self.vcpu_quota) if code == "L-1216C47A" else ("per Region", 60)
@@ -173,6 +175,8 @@ class Ec2Double(CloudDouble):
         if new := {f"aws:RequestTag/{v}": "" for k, v in form.items() if re.fullmatch(r"TagSpec.*\.Key", k)}:
             checks += [(action, "new", new), ("CreateTags", "new", {"ec2:CreateAction": action})]
         for name, arn, context in checks or [(action, "*", {})]:
+            if keys := [value for key, value in form.items() if re.fullmatch(r"Tag\.\d+\.Key", key)]:
+                context["aws:TagKeys"] = keys
             self.used.add(permission := f"{self._service}:{name}")
             if not any(_allows(statement, permission, arn, context) for statement in self.statements):
                 raise CloudApiError(403, "UnauthorizedOperation", f"not authorized to perform {permission} on {arn}")
@@ -185,7 +189,10 @@ def tags(backend, resource_id):
 def _allows(statement, action, arn, context):
     resources, condition = statement["Resource"], statement.get("Condition", {})
     assert statement["Effect"] == "Allow"
-    assert set(condition) <= {"Null", "StringEquals"}
+    assert set(condition) <= {"Null", "StringEquals", "ForAllValues:StringLike"}
+    for key, patterns in condition.get("ForAllValues:StringLike", {}).items():
+        if not all(any(fnmatch(value, pattern) for pattern in patterns) for value in context.get(key, ())):
+            return False
     return (
         action in statement["Action"]
         and (resources == "*" or any(fnmatch(arn, pattern) for pattern in resources))

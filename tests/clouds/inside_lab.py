@@ -31,6 +31,7 @@ NO_DATABASE = {"database": None, "policy": None, "flows": []}
 
 STOP_REGION_AND_CRASH = """
 import os, pathlib, sys
+from tests.guards import local_guard
 from meshproof.model.fleet import OutageMode
 from meshproof.provision.outages import OutageRequest
 from meshproof.provision.progress import NoProgress
@@ -38,7 +39,7 @@ from meshproof.provision.provider import allow_disruption, provider_for, resolve
 environment = resolve_environment(sys.argv[1])
 provider = provider_for(environment)
 fleet = allow_disruption(provider.up(environment, folder=pathlib.Path(), progress=NoProgress()), environment.name)
-provider.outages(fleet).begin(OutageRequest(OutageMode.POWER, ("us-east-2",)))
+provider.outages(local_guard(fleet)).begin(OutageRequest(OutageMode.POWER, ("us-east-2",)))
 os.kill(os.getpid(), 9)
 """
 

@@ -20,9 +20,10 @@ from meshproof.model.fleet import OutageMode
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.lab_options import KUBEADM
 from meshproof.provision.outages import OutageError, OutageRequest
-from meshproof.provision.outages.replicas import deployment_scaled_to_zero
+from meshproof.provision.outages.components import plan_scale_down
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import allow_disruption, provider_for
+from tests.guards import applied, local_guard
 from tests.shared_lab import LabSpec
 from tests.unit.provision.addon_recorder import KINDS, ROOT, Recorder, sample
 
@@ -31,6 +32,7 @@ pytestmark = pytest.mark.timeout(400)
 EAST, WEST = "us-east-1", "us-east-2"
 RUNNER = """
 import os, signal, sys
+from tests.guards import local_guard
 from datetime import timedelta
 from pathlib import Path
 from meshproof.model.fleet import OutageMode
@@ -43,7 +45,7 @@ file, mode, region = Path(sys.argv[1]), OutageMode(sys.argv[2]), sys.argv[3]
 environment = load_environment(file)
 provider = provider_for(environment)
 fleet = allow_disruption(provider.up(environment, folder=file.parent, progress=NoProgress()), environment.name)
-provider.outages(fleet).begin(OutageRequest(mode, (region,), ttl=timedelta(seconds=20)))
+provider.outages(local_guard(fleet)).begin(OutageRequest(mode, (region,), ttl=timedelta(seconds=20)))
 os.kill(os.getpid(), signal.SIGKILL)
 """
 SERVER = """
@@ -98,7 +100,7 @@ def file(shared_lab, tmp_path_factory):
         data = yaml.safe_load((lab.folder.path / "environment.yaml").read_text())
         del data["provider"]
         data["name"] = "foreign"
-        data["outages"] = {"partition_image": "python:3.12-slim"}  # the lab's image of that name has nft
+        data["outages"] = {"partition_image": "python:3.12-slim", "shared": ["dns"]}  # the lab's image has nft
         (home / "foreign.yaml").write_text(yaml.safe_dump(data))
         with (home / "rbac.yaml").open("w") as manifest, redirect_stdout(manifest):
             assert main(["rbac", str(home / "foreign.yaml"), "--region", EAST, "--disruption"]) == 0
@@ -117,7 +119,7 @@ def fleet(file):
 
 @pytest.fixture
 def outages(file, fleet):
-    injector = provider_for(load_environment(file)).outages(fleet)
+    injector = provider_for(load_environment(file)).outages(local_guard(fleet))
     yield injector
     injector.heal()
 
@@ -177,7 +179,7 @@ def test_timer_restores_statefulset_after_runner_is_killed(file, tmp_path):
 
 
 def test_unused_timer_is_deleted(fleet):
-    with deployment_scaled_to_zero(fleet, EAST, "kube-system", "coredns"):
+    with applied(fleet, "no DNS", lambda: plan_scale_down(fleet, EAST, "kube-system", "coredns")):
         assert "job.batch/meshproof-timer" in leftovers(EAST)
     eventually(lambda: not leftovers(EAST))
 

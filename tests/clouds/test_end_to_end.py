@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from meshproof.lab.state import find_lab
-from meshproof.provision.outages.journaled import interrupt_on_termination
+from meshproof.provision.outages.guard import interrupt_on_termination
 from tests.clouds.double import ROOT
 
 LAB_COMMAND = (sys.executable, "-m", "meshproof", "lab")

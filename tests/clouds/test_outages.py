@@ -1,15 +1,20 @@
 """Outages through the cloud API, on an attached environment with only the outage permissions."""
 
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from functools import partial
 
+import boto3
 import pytest
 
+from meshproof.cli.main import main
 from meshproof.model.fleet import ClusterHandle, Fleet, OutageMode
-from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.cloud import ec2
+from meshproof.provision.outages import OutageError, OutageRequest, recovery
 from meshproof.provision.provider import allow_disruption
 from meshproof.provision.providers.attach import AttachProvider, cloud_account
 from tests.clouds.double import ApiFault
+from tests.guards import local_guard
 
 POWER, ISOLATION = OutageMode.POWER, OutageMode.ISOLATION
 
@@ -27,7 +32,7 @@ def fleet(site, no_quota_checks):
 
 
 def outages_of(fleet):
-    return AttachProvider().outages(allow_disruption(fleet, fleet.plan.name))
+    return AttachProvider().outages(local_guard(allow_disruption(fleet, fleet.plan.name)))
 
 
 def names(fleet):
@@ -55,7 +60,8 @@ def test_restores_regions_individually_using_every_permission(site, fleet):
 
 @pytest.mark.parametrize("mode", [POWER, ISOLATION])
 def test_heal_resumes_after_kills(site, fleet, mode):
-    assert site.killed(partial(outages_of(fleet).begin, OutageRequest(mode, names(fleet)[:1])), after=1)
+    tags = 1 if site.double.kind == "aws" else {POWER: 2, ISOLATION: 3}[mode]
+    assert site.killed(partial(outages_of(fleet).begin, OutageRequest(mode, names(fleet)[:1])), after=tags + 1)
     assert site.double.stopped() or site.double.cut_pairs()
     assert site.killed(partial(site.provision, "heal"), after=1)
     site.provision("heal")
@@ -76,7 +82,7 @@ def test_failed_start_stays_in_journal(site, fleet):
 
 def test_requires_section_flag_and_tag(site, fleet):
     assert not outages_of(replace(fleet, cloud_account=None)).modes
-    assert not AttachProvider().outages(fleet).modes
+    assert not AttachProvider().outages(local_guard(fleet)).modes
     untagged = outages_of(replace(fleet, plan=replace(fleet.plan, name="other")))
     for mode in (POWER, ISOLATION):
         with pytest.raises(OutageError, match="meshproof-outages=other"):
@@ -98,3 +104,46 @@ def test_rejects_outages_with_side_effects(site, fleet):
         with pytest.raises(OutageError, match=reason):
             outages_of(fleet).begin(OutageRequest(mode, (region,)))
     assert site.double.changes == []
+
+
+@pytest.mark.parametrize("mode", [POWER, ISOLATION])
+def test_refuses_an_outage_whose_rollback_is_denied(site, fleet, mode):
+    site.double.faults = [ApiFault("StartInstances|DeleteNetworkAclEntry", "UnauthorizedOperation", 403)]
+    site.double.granted = {each for each in site.double.granted if not each.endswith(("start/action", "peer/action"))}
+    with pytest.raises(OutageError, match="denied"):
+        outages_of(fleet).begin(OutageRequest(mode, names(fleet)[:1]))
+    assert site.double.changes == []
+
+
+def test_refuses_an_outage_that_could_outlast_the_session(site, fleet, monkeypatch):
+    monkeypatch.setenv("AWS_CREDENTIAL_EXPIRATION", (datetime.now(UTC) + timedelta(days=1)).isoformat())  # as in Azure
+    monkeypatch.setattr(ec2, "_session", boto3.session.Session)
+    outages_of(fleet).dry_run(OutageRequest(POWER, names(fleet)[:1]))
+    with pytest.raises(OutageError, match="could expire before the rollback"):
+        outages_of(fleet).begin(OutageRequest(POWER, names(fleet)[:1], ttl=timedelta(days=1)))
+    assert site.double.changes == []
+
+
+@pytest.mark.parametrize("cloud", ["aws"])
+def test_refuses_a_session_of_unknown_length(site, fleet, monkeypatch):
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "not-a-token")
+    monkeypatch.setattr(ec2, "_session", boto3.session.Session)
+    with pytest.raises(OutageError, match="AWS_CREDENTIAL_EXPIRATION"):
+        outages_of(fleet).begin(OutageRequest(POWER, names(fleet)[:1]))
+    assert site.double.changes == []
+
+
+@pytest.mark.parametrize("mode", [POWER, ISOLATION])
+def test_heal_needs_only_the_tags(site, fleet, mode, monkeypatch, tmp_path):
+    region = names(fleet)[0]
+    site.killed(partial(outages_of(fleet).begin, OutageRequest(mode, (region,))), after=99)  # it exits without healing
+    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "another-machine"))
+    monkeypatch.setattr(recovery, "has_lease", lambda *_, **__: False)  # the doubles run no Kubernetes
+    site.double.faults = [ApiFault("StartInstances|DeleteNetworkAclEntry|/start|PUT ", "OperationNotAllowed")]
+    assert main(["heal", str(site.file)]) != 0
+    assert site.double.stopped() or site.double.cut_pairs()
+    site.double.faults = []
+    assert main(["heal", str(site.file)]) == 0
+    assert not site.double.stopped()
+    assert not site.double.cut_pairs()
+    assert recovery.cloud_outages(fleet).recorded_rollbacks(mode, region) == []

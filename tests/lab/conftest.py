@@ -20,6 +20,7 @@ from meshproof.provision.environment.file import load_environment
 from meshproof.provision.outages.journal import journal_of
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import provider_for
+from tests.guards import local_guard
 from tests.lab.outages import leftovers
 from tests.lab.polling import eventually
 from tests.paths import ROOT
@@ -59,7 +60,7 @@ def fleet(lab, provider):
 @pytest.fixture
 def outages(lab, provider, fleet):
     """The outage injector. Teardown heals and asserts that nothing remains."""
-    injector = provider.outages(fleet)
+    injector = provider.outages(local_guard(fleet))
     yield injector
     injector.heal()
     assert leftovers(lab) == ""

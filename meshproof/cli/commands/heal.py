@@ -1,37 +1,66 @@
-"""`meshproof heal`: roll back what a killed run recorded in its journals."""
+"""`meshproof heal`: roll back what a killed run recorded in local journals and in the environment."""
 
 from pathlib import Path
 
 import click
 
+from meshproof.model.fleet import Fleet
 from meshproof.model.suggestions import did_you_mean
+from meshproof.provision.errors import CompoundError
+from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import journals, journals_of, known_environments, run_journals_of
+from meshproof.provision.outages.recovery import Recovery
+from meshproof.provision.progress import NoProgress
 
 
 @click.command()
-@click.argument("name", required=False, metavar="NAME|FILE")
-@click.option("--list", "list_only", is_flag=True, help="Only list the environments that have an outage.")
+@click.argument("name", required=False, metavar="FILE|NAME")
+@click.option("--list", "list_only", is_flag=True, help="Only list the environments with an outage in a local journal.")
 def heal(name: str | None, list_only: bool) -> None:
-    """Undo the outages and delete the probe pods that a killed run on this machine left behind.
+    """Undo the outages and delete the probe pods that a killed run left behind.
 
-    Give the name of the environment or lab, or the environment file.
+    With the environment FILE, this works on any machine. With the NAME of an environment or lab, it reads only this
+    machine's journals. The exit code is 0 only if nothing is left.
     """
     if list_only:
         click.echo("\n".join(open_outages()) or "no outage was left behind")
         return
     if name is None:
         raise click.UsageError("Name an environment, or pass --list.")
-    if "." in name or "/" in name:
-        from meshproof.provision.environment.file import load_environment
-
-        name = load_environment(Path(name), kubeconfigs=False).name
-    healed = [line for journal in journals_of(name) for line in journal.heal()]
-    healed += [line for journal in run_journals_of(name) for line in journal.heal_abandoned()]
-    known = known_environments()
-    unknown = f"no run of {name} is known on this machine{did_you_mean(name, known)}"
-    click.echo("\n".join(healed) or (f"{name}: no outage was left behind" if name in known else unknown))
-    for outage in open_outages():  # a mistyped name must not look like success
+    fleet = _fleet_of(Path(name)) if "." in name or "/" in name else None
+    name = fleet.plan.name if fleet else name
+    if fleet is None and name not in (known := known_environments()):
+        what = f"no run of {name} is known on this machine{did_you_mean(name, known)}"
+        raise OutageError(what, remedy="to examine the environment itself, run `meshproof heal FILE`")
+    recovery = Recovery()
+    for journal in journals_of(name):  # first, because they need not wait for the Lease to expire
+        with recovery.attempt():
+            recovery.healed += journal.heal()
+    if fleet:
+        recovery.heal_environment(fleet)
+    for journal in run_journals_of(name):
+        with recovery.attempt():
+            recovery.healed += journal.heal_abandoned()
+    for line in recovery.healed:
+        click.echo(line)
+    if recovery.errors:
+        raise CompoundError(f"{name} may still have an outage", recovery.errors)
+    if not recovery.healed:
+        click.echo(f"{name}: no outage was left behind")
+    for outage in open_outages():
         click.echo(f"warning: {outage}", err=True)
+
+
+def _fleet_of(file: Path) -> Fleet:
+    """Describe the environment without contacting it: an outage may have made a part of it unreachable."""
+    from meshproof.provision.environment.file import load_environment
+    from meshproof.provision.pipeline import Pipeline
+    from meshproof.provision.providers.attach import planned_fleet
+
+    environment = load_environment(file, kubeconfigs=False)
+    if environment.provider.kind not in ("attach", "lab"):
+        environment = Pipeline(environment, NoProgress()).attached()
+    return planned_fleet(environment)
 
 
 def open_outages() -> list[str]:

@@ -1,8 +1,9 @@
 """`meshproof outage plan`: describe the outages of a run for a change request, without injecting any."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from pathlib import Path
 from secrets import token_hex
 from textwrap import indent
@@ -12,11 +13,15 @@ import click
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES, describe_impact, missing_acceptance, predict_impact
 from meshproof.cli.commands.doctor import connect_existing
+from meshproof.cli.coverage import disruptive_checks
 from meshproof.cli.output import StatusLine
 from meshproof.cli.pytest_runner import OUTAGE_OPTIONS
+from meshproof.fixtures.checks import Check
 from meshproof.gathering.live import journal_probes
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.disruption import DELETE_DATABASE_POD, RECREATED
 from meshproof.model.facts import Database, Gap, Impact
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.formatting import format_list, pluralize
@@ -26,10 +31,18 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest
-from meshproof.provision.outages.kubernetes import KubernetesOutages
-from meshproof.provision.provider import allow_disruption
+from meshproof.provision.outages.components import component_ttl
+from meshproof.provision.outages.guard import Guard
+from meshproof.provision.outages.lease import DisruptionLease
+from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.reporting.html.outages import TITLES
-from meshproof.scenarios.survival.experiments import Experiment, FaultDurations, OutageSelection, TargetRegions
+from meshproof.scenarios.survival.experiments import (
+    Experiment,
+    FaultDurations,
+    OutageSelection,
+    TargetRegions,
+    experiments_for,
+)
 
 _ROLLBACKS = {
     OutageMode.PODS: "the StatefulSets, and any operator, are scaled back",
@@ -40,6 +53,13 @@ _ROLLBACKS = {
 }
 """The other modes delete pods, which their controllers recreate."""
 
+_SIDE_EFFECTS = {
+    OutageMode.POWER: "EVERY workload on the region's nodes stops",
+    OutageMode.ROUTING: "any workload may lose routes to the other regions",
+    OutageMode.CONTROL_PLANE: "no workload in the cluster reaches the API server",
+    **dict.fromkeys(PARTITION_MODES, "EVERY workload in the region is cut off from the other regions"),
+}
+
 
 @click.group()
 def outage() -> None:
@@ -48,46 +68,115 @@ def outage() -> None:
 
 @outage.command(params=[*OUTAGE_OPTIONS])
 @click.option("--region", metavar="NAME", help="Plan only the outages of this region.")
+@click.option("--requirement", metavar="ID|AREA", multiple=True, help="Plan only for this requirement. Repeatable.")
 @click.argument("file", type=click.Path(path_type=Path))
 def plan(
-    file: Path, outages: str | None, outage: tuple[str, ...], region: str | None, accept_quorum_loss: tuple[str, ...]
+    file: Path,
+    outages: str | None,
+    outage: tuple[str, ...],
+    region: str | None,
+    requirement: tuple[str, ...],
+    accept_quorum_loss: tuple[str, ...],
 ) -> int:
-    """Print the outages that a run with the same options would inject: targets, duration, impact and rollback.
+    """Print all that a run with the same options would disrupt: targets, duration, impact and rollback.
 
     Nothing is disrupted. Temporary probe pods read the replica placement. Exits with 1 if an outage could be refused.
     """
     selection = OutageSelection(outages == "all", outage, region)
+    selected = {each.id for each in load_catalogue().select(requirement)}
     with StatusLine(str(file)) as status:
         status.stage("reading the replica placement")
-        fleet = connect_existing(load_environment(file))
+        environment = load_environment(file)
+        fleet = connect_existing(environment)
         fleet = allow_disruption(fleet, fleet.plan.name)
-        if fleet.database is None:
-            raise ProvisionError("outages need a login to the database", where=str(file), expected="database.access")
-        experiments, database = selection.experiments(fleet), read_placement(fleet)
-    now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC")
-    lines = [f"{fleet.plan.name}: {pluralize(len(experiments), 'outage')}, predicted from the placement at {now}"]
-    refused = False
-    for number, each in enumerate(experiments, 1):
-        candidates = (each.regions(fleet.plan, primary.name) for primary in fleet.plan.regions)
-        impacts = {regions: predict_impact(fleet.plan, database, each.mode, regions) for regions in candidates}
-        refused |= any(missing_acceptance(impact, accept_quorum_loss) for impact in impacts.values())
-        lines += ["", f"{number}. {each.name}", *describe(fleet, database, each, impacts, accept_quorum_loss)]
-        for regions in impacts:
-            try:
-                KubernetesOutages(fleet).check_targets(OutageRequest(each.mode, regions))
-            except OutageError as error:
-                refused = True
-                lines.append(indent(f"REFUSED:   {error}", "   "))
+        checks = [check for check in disruptive_checks(fleet) if check.requirement in selected]
+        others = [check for check in checks if "outages" not in check.inputs and not selection.is_narrow]
+        experiments = _needed_experiments(fleet, selection, checks)
+        writer = PlanWriter(fleet, provider_for(environment), accept_quorum_loss)
+        sections = [(check.requirement, list(writer.describe_check(check))) for check in others]
+        sections += [(each.name, list(writer.describe_outage(each))) for each in experiments]
+    counts = f"{pluralize(len(experiments), 'outage')}, {pluralize(len(others), 'other disruption')}"
+    lines = [f"{fleet.plan.name}: {counts}, as of {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"]
+    for number, (title, details) in enumerate(sections, 1):
+        lines += ["", f"{number}. {title}", *details]
     lines += [
         "",
         "The primary region is that of your databases, or else the one that leads the temporary test database.",
-        "Each outage starts when the database is fully replicated, and is predicted again just before it starts.",
-        f"If the run is killed, `meshproof heal {fleet.plan.name}` rolls back.",
+        "They run one at a time. Just before each, the database's health, the impact and the rollback are checked.",
+        f"If the run is killed, `meshproof heal {file}` rolls back, on any machine.",
     ]
-    if not selection.is_narrow:
-        lines.append("Without --outage or --region, MESH-CP-010, 011, NET-DNS-015 and NET-ROUTE-017 disrupt too.")
     click.echo(redact("\n".join(lines)))
-    return int(refused)
+    return int(writer.refused)
+
+
+def _needed_experiments(fleet: Fleet, selection: OutageSelection, checks: Iterable[Check]) -> list[Experiment]:
+    if selection.is_narrow and fleet.database is None:
+        raise ProvisionError("outages need a login to the database", where=fleet.plan.name, expected="database.access")
+    possible = selection.experiments(fleet)
+    needed: set[Experiment] = set()
+    for check in checks:
+        if "outages" in check.inputs:
+            needed.update(experiments_for(check.requirement, possible))
+    return [each for each in possible if each in needed]
+
+
+class PlanWriter:
+    """Describes disruptions. `refused` tells whether a run could refuse one of those described so far."""
+
+    def __init__(self, fleet: Fleet, provider: Provider, accepted: Collection[str]) -> None:
+        self.refused = False
+        self._fleet = fleet
+        self._provider = provider
+        self._accepted = accepted
+
+    @cached_property
+    def _database(self) -> Database:
+        return read_placement(self._fleet)
+
+    def describe_outage(self, experiment: Experiment) -> Iterator[str]:
+        """Yield the lines about a regional outage."""
+        plan = self._fleet.plan
+        candidates = (experiment.regions(plan, primary.name) for primary in plan.regions)
+        impacts = {regions: predict_impact(plan, self._database, experiment.mode, regions) for regions in candidates}
+        self.refused |= any(missing_acceptance(impact, self._accepted) for impact in impacts.values())
+        yield from describe(self._fleet, self._database, experiment, impacts, self._accepted)
+        if experiment.mode in _SIDE_EFFECTS:
+            yield f"   Others:    {_SIDE_EFFECTS[experiment.mode]}"
+        for regions in impacts:
+            yield from self._dry_run(OutageRequest(experiment.mode, regions, FaultDurations.of(plan, experiment).ttl))
+
+    def describe_check(self, check: Check) -> Iterator[str]:
+        """Yield the lines about the disruption that a check declares."""
+        plan = self._fleet.plan
+        declared = check.disruption
+        if declared is None:
+            yield f"   Fault:     UNKNOWN: {check.name} does not declare it"
+            return
+        regions = declared.regions(plan)
+        yield f"   Fault:     {declared.fault}"
+        yield f"   Targets:   {', '.join(f'{region}/{declared.target(plan)}' for region in regions)}"
+        yield f"   Impact:    {declared.impact}"
+        timer = component_ttl(plan) if declared.has_timer and self._fleet.outage_timer else None
+        yield f"   Rollback:  {declared.rollback}{'' if declared.has_timer is None else _without_runner(timer)}"
+        if declared is DELETE_DATABASE_POD and self._fleet.database:
+            impact = predict_impact(plan, self._database, OutageMode.SHUTDOWN, regions)
+            if options := missing_acceptance(impact, self._accepted):
+                self.refused = True
+                yield f"   REFUSED:   without {options}: {describe_impact(impact)}"
+            yield from self._dry_run(OutageRequest(OutageMode.SHUTDOWN, regions))
+
+    def _dry_run(self, request: OutageRequest) -> Iterator[str]:
+        guard = Guard(self._fleet, DisruptionLease(self._fleet.clusters, "plan"), refusal=lambda: "this is only a plan")
+        try:
+            self._provider.outages(guard).dry_run(request)
+        except OutageError as error:
+            self.refused = True
+            yield indent(f"REFUSED:   {error}", "   ")
+
+
+def _without_runner(timer: timedelta | None) -> str:
+    fallback = f"a timer does that after {timer.total_seconds():g} s" if timer else "NO timer does that"
+    return f"; if the runner is lost, {fallback}"
 
 
 def describe(
@@ -112,11 +201,10 @@ def describe(
         yield f"   Impact:    {'if in ' * (len(impacts) > 1)}{format_list(regions)}: {describe_impact(impact)}{refusal}"
     timers = {OutageMode.PODS: fleet.outage_timer, **dict.fromkeys(PARTITION_MODES, bool(fleet.partition_image))}
     if mode not in _ROLLBACKS:
-        yield "   Rollback:  none is needed: the pods' controllers recreate them"
+        yield f"   Rollback:  {RECREATED}"
     else:
         timed = timers.get(mode) or (fleet.provider == "lab" and mode is not OutageMode.PODS)
-        fallback = f"a timer does that after {durations.ttl.total_seconds():g} s" if timed else "NO timer does that"
-        yield f"   Rollback:  {_ROLLBACKS[mode]}; if the runner is lost, {fallback}"
+        yield f"   Rollback:  {_ROLLBACKS[mode]}{_without_runner(durations.ttl if timed else None)}"
 
 
 def read_placement(fleet: Fleet) -> Database:

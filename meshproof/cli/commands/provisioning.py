@@ -19,7 +19,7 @@ from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.sections.provider import CloudSettings
 from meshproof.provision.errors import CompoundError, ProvisionError
 from meshproof.provision.infrastructure.cost import describe_cost, require_budget
-from meshproof.provision.outages.journaled import interrupt_on_termination
+from meshproof.provision.outages.guard import interrupt_on_termination
 from meshproof.provision.pipeline import ADDONS, Pipeline
 from meshproof.provision.provider import STAGES
 from meshproof.provision.steps import ProgressLog

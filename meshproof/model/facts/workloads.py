@@ -44,6 +44,7 @@ class DatabasePod:
         cpu: the pod's request in millicores, if any.
         memory: the pod's request in bytes, if any.
         command: as in `StatefulSet`, and so is `variables`.
+        terminating: it has been deleted. It may still be Ready.
     """
 
     region: str
@@ -60,6 +61,7 @@ class DatabasePod:
     memory: int | None = None
     command: tuple[str, ...] = ()
     variables: tuple[tuple[str, str], ...] = ()
+    terminating: bool = False
 
 
 @dataclass(frozen=True)

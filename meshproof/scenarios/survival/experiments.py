@@ -15,7 +15,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import COCKROACHDB, Gap, Outage
-from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.model.fleet import ENABLED_BY, Capability, Fleet, OutageMode
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Outcome, Verdict, not_tested
 from meshproof.probes.database.interface import OPERATION_TIMEOUTS
@@ -174,6 +174,8 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
         return None
     if covered(fleet.outage_modes, all_outages=True):
         return Verdict(Outcome.NOT_TESTED, "", "needs --outages all", opt_in=True, needs_all_outages=True)
+    if covered([OutageMode.ROUTING], all_outages=True) and Capability.CNI_DISRUPTION not in fleet.capabilities:
+        return not_tested("", f"needs {ENABLED_BY[Capability.CNI_DISRUPTION]}", opt_in=True)
     partitions = covered(PARTITION_MODES, all_outages=True)
     step = "outages.partition_image" if partitions else "an outage mode that this environment lacks"
     return not_tested("", f"needs {step}", opt_in=True)

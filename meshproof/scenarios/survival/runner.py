@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 from itertools import chain, product
 from pathlib import Path
 
@@ -22,10 +23,7 @@ from meshproof.analysis.survival.availability import (
     select_operations,
 )
 from meshproof.analysis.survival.impact import (
-    describe_impact,
     longest_excess,
-    missing_acceptance,
-    predict_impact,
     spared_canaries,
     unavailable_ranges,
 )
@@ -33,7 +31,6 @@ from meshproof.analysis.survival.interruptions import STABLE_S
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
-from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
 from meshproof.model.facts.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
@@ -48,6 +45,7 @@ from meshproof.probes.database.interface import (
     SessionError,
 )
 from meshproof.provision.outages import OutageRequest, Outages
+from meshproof.scenarios.preconditions import PreconditionError, require_healthy, require_quorum
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority
 from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
@@ -61,6 +59,9 @@ DATA_PLANE_INTACT = frozenset({OutageMode.CONTROL_PLANE, OutageMode.ROUTING, Out
 
 _BASELINE_ATTEMPTS = 3
 """The limit on attempts to record a baseline without a stall."""
+
+_LAST_CHECK = timedelta(seconds=10)
+"""The wait for health just before the injection. It allows for one failed request, and not for a recovery."""
 
 _HOLD_STEPS = 4
 """The number of times that clients open new sessions while an outage is held."""
@@ -111,14 +112,6 @@ class ExperimentContext:
     accepted: frozenset[str] = frozenset()
 
 
-class PreconditionError(MeshproofError):
-    """The database is unhealthy before an experiment. No fault was injected."""
-
-
-class QuorumLossError(MeshproofError):
-    """An outage would cost data its quorum, which the user has not accepted. No fault was injected."""
-
-
 class OutageRunner:
     """Runs experiments back to back under one shared workload."""
 
@@ -161,7 +154,7 @@ class OutageRunner:
     def _run(self, experiment: Experiment) -> Outage:
         context, database = self._context, self._context.database
         # Do not wait again for a database that did not recover from the last outage.
-        _require_healthy(database, database.limits.settle if self._recovered else timedelta(0))
+        _require_healthy(context, database.limits.settle if self._recovered else timedelta(0))
         if self._workload is None:
             self._remark = database.prepare()
             names = [region.name for region in context.plan.regions]
@@ -216,7 +209,6 @@ class _ExperimentRun:
             before, primary = context.monitor.pods(), context.database.primary_region()
             targets = experiment.regions(context.plan, primary)
             history.wait(lambda: all(any_ready(samples, region) for region in targets), context.timing.min_fault)
-            self._predict(targets, before)
             self._inject_and_heal(history, samples, targets)
             self._wait_for_recovery(history)
             self._workload.pause()
@@ -258,16 +250,21 @@ class _ExperimentRun:
             tuple(operation for operation in operations if operation.is_canary),
         )
 
-    def _predict(self, targets: Sequence[str], pods: Sequence[DatabasePod]) -> None:
-        """Predict the loss of quorum from the current placement. Raises QuorumLossError unless it is accepted."""
+    def _require_safe(self, targets: Sequence[str]) -> None:
+        """Establish that the survivors can carry the database. The injection starts after the guard's last call."""
         context = self._context
-        placement = replace(context.database.read_placement(), pods=tuple((pod.region, pod.name) for pod in pods))
-        self._impact = predict_impact(context.plan, placement, self._experiment.mode, targets)
-        if options := missing_acceptance(self._impact, context.accepted):
-            raise QuorumLossError(
-                f"refused for {format_list(targets)}, and no fault was injected: {describe_impact(self._impact)}; "
-                f"to accept that, pass {options}"
-            )
+        self._impact = require_quorum(
+            context.plan,
+            context.database,
+            context.monitor.pods(),
+            mode=self._experiment.mode,
+            regions=targets,
+            accepted=context.accepted,
+        )
+        _require_healthy(context, _LAST_CHECK)  # last, because listing the ranges can take minutes
+        if self._events[-1].milestone is Milestone.INJECTING:
+            self._events.pop()
+        self._mark(Milestone.INJECTING)
 
     def _pods_after(self) -> tuple[DatabasePod, ...]:
         """List the pods, or record a gap: an API server that has not returned must not cost the whole record."""
@@ -286,7 +283,7 @@ class _ExperimentRun:
         database = self._context.database
         for _ in range(_BASELINE_ATTEMPTS):
             since = self._wait_until_steady(history)
-            _require_healthy(database, database.limits.settle)
+            _require_healthy(self._context, database.limits.settle)
             if self._experiment.mode not in DATA_PLANE_INTACT or not self._has_stalled(history, since):
                 break
         self._events.append(OutageEvent(Milestone.STEADY, since))
@@ -341,8 +338,7 @@ class _ExperimentRun:
             sessions = self._open_minority_sessions(minority, stack)
             self._workload.local = False
             try:
-                self._mark(Milestone.INJECTING)
-                self._terminations = self._context.outages.begin(order)
+                self._terminations = self._context.outages.begin(order, partial(self._require_safe, targets))
                 since = self._mark(Milestone.EFFECTIVE)
                 writers = self._start_minority_requests(history, sessions, stack)
                 self._observe(history, samples, targets, since, writers)
@@ -563,12 +559,8 @@ def save_logs(context: ExperimentContext, name: str) -> list[str]:
     return remarks
 
 
-def _require_healthy(database: DatabaseAdapter, within: timedelta) -> None:
-    health_error = poll(database.unhealthy_reason, until=lambda health_error: not health_error, within=within)
-    if health_error:
-        raise PreconditionError(
-            f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s: {health_error}"
-        )
+def _require_healthy(context: ExperimentContext, within: timedelta) -> None:
+    require_healthy(context.plan, context.database, context.monitor.pods, within)
 
 
 def any_ready(samples: MonitorSamples, region: str) -> bool:

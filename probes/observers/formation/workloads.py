@@ -144,6 +144,7 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
         node=spec.get("nodeName") or "",
         phase=status.get("phase") or "",
         ready=is_ready(pod),
+        terminating=bool(metadata.get("deletionTimestamp")),
         restarts=state.get("restartCount", 0),
         image=container["image"],
         started=running.get("startedAt") or "",

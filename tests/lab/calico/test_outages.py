@@ -8,6 +8,7 @@ from meshproof.provision.environment.file import load_environment
 from meshproof.provision.outages import OutageRequest
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import allow_disruption, provider_for
+from tests.guards import local_guard
 from tests.lab.outages import LOST, OTHER, address, pings, wait_until
 from tests.shared_lab import RECOVERY_TIMEOUT
 
@@ -102,10 +103,10 @@ def test_attached_modes_require_disruption_opt_in(lab, control, tmp_path):
     environment_file = load_environment(attached)
     provider = provider_for(environment_file)
     fleet = provider.up(environment_file, folder=tmp_path, progress=NoProgress())
-    assert provider.outages(fleet).modes == frozenset()
+    assert provider.outages(local_guard(fleet)).modes == frozenset()
 
-    outages = provider.outages(allow_disruption(fleet, lab.state.name))
-    assert outages.modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN, OutageMode.ROUTING}
+    outages = provider.outages(local_guard(allow_disruption(fleet, lab.state.name)))
+    assert outages.modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN}
     path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
     replicas = control.get(LOST, path)["spec"]["replicas"]
     outages.begin(OutageRequest(OutageMode.PODS, (LOST,)))

@@ -87,7 +87,7 @@ def test_rerun_failed_does_not_take_the_environment_for_a_run(arguments, environ
         (["validate", MINIMAL], 4, "kubeconfig"),
         (["validate", MINIMAL, "--no-credentials"], 0, "is valid"),
         (["rbac", MINIMAL, "--region", "mars"], 4, "us-east-1, us-east-2"),
-        (["heal", MINIMAL], 0, "no run of minimal is known"),
+        (["heal", MINIMAL], 4, "minimal may still have an outage"),
         (["kubeconfig", MINIMAL, "--duration", "31d"], 4, "from 10m to 720h"),
         (["kubeconfig", MINIMAL, "--duration", "never"], 4, "from 10m to 720h"),
         (["kubeconfig", MINIMAL, "--output", MINIMAL], 4, "was not written by this command"),
@@ -133,8 +133,8 @@ def test_heal_does_not_take_a_typing_error_for_success(capsys, monkeypatch, tmp_
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
     (tmp_path / "outages/prod-0123456789ab.runs").mkdir(parents=True)
     assert (main(["heal", "prod"]), capsys.readouterr().out) == (0, "prod: no outage was left behind\n")
-    assert main(["heal", "prd"]) == 0
-    assert capsys.readouterr().out == "no run of prd is known on this machine, did you mean 'prod'?\n"
+    assert main(["heal", "prd"]) == 4
+    assert "no run of prd is known on this machine, did you mean 'prod'?" in capsys.readouterr().err
 
 
 def test_an_expired_session_is_not_blamed_on_the_kubeconfig(capsys, monkeypatch, tmp_path):

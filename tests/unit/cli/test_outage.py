@@ -9,6 +9,8 @@ from meshproof.cli.commands import outage
 from meshproof.cli.main import main
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.plan import Budgets, DatabasePlan, OutageSettings
+from meshproof.provision.outages.guard import GuardedOutages
+from meshproof.provision.providers.attach import AttachProvider
 from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, Model
 from tests.unit.scenarios.survival.virtual_time import Clock
 
@@ -16,7 +18,7 @@ FLEET = Fleet(
     replace(PLAN, budgets=Budgets(), outages=OutageSettings(hold=None)),
     "attach",
     (),
-    frozenset({Capability.DATABASE_PODS}),
+    frozenset({Capability.DATABASE_PODS, Capability.DATABASE}),
     database=DatabaseAccess("root", "ca.crt"),
     partition_image="nft",
 )
@@ -29,15 +31,16 @@ def plan(monkeypatch, capsys):
     placement = replace(placement, pods=((EAST, "db-0"), (EAST, "db-1"), (WEST, "db-0")))
     monkeypatch.setattr(outage, "load_environment", str)
     monkeypatch.setattr(outage, "connect_existing", lambda _environment: FLEET)
+    monkeypatch.setattr(outage, "provider_for", lambda _environment: AttachProvider())
     monkeypatch.setattr(outage, "read_placement", lambda _fleet: placement)
-    monkeypatch.setattr(outage.KubernetesOutages, "check_targets", lambda *_: None)
+    monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: None)
     return lambda *options: (main(["outage", "plan", "prod.yaml", *options]), "".join(capsys.readouterr()))
 
 
 def test_lists_order_duration_impact_and_rollback(plan):
     code, text = plan()
     assert code == 1
-    assert text.index("1. isolation-primary") < text.index("2. pods-primary")
+    assert text.index("1. NET-DNS-011") < text.index("2. isolation-primary") < text.index("3. pods-primary")
     assert "60 s, at most 92 s once in effect" in text
     assert f"{EAST}: quorum is lost by shop (range 2); REFUSED without --accept-quorum-loss shop" in text
     assert f"{WEST}: no range loses quorum" in text
@@ -50,6 +53,8 @@ def test_lists_order_duration_impact_and_rollback(plan):
     ("options", "code", "text"),
     [
         (("--accept-quorum-loss", "shop"), 0, "2 outages"),
+        (("--requirement", "NET-ADDR"), 0, "0 outages, 0 other disruptions"),
+        (("--requirement", "NET-MARS"), 4, "NET-MARS"),
         (("--region", WEST), 0, f"2. pods-{WEST}"),
         (("--outage", f"pods-{WEST}"), 0, "1 outage,"),
         (("--outages", "all"), 1, "pods-two-regions"),
@@ -64,11 +69,21 @@ def test_takes_the_options_of_a_run(plan, options, code, text):
     assert (exit_code, text in output) == (code, True), output
 
 
+def test_lists_the_disruptions_of_all_checks(plan, monkeypatch):
+    capabilities = frozenset(Capability) - {Capability.TUNNEL_MAP, Capability.NATIVE_ROUTING}
+    monkeypatch.setattr(outage, "connect_existing", lambda _environment: replace(FLEET, capabilities=capabilities))
+    _, text = plan()
+    for requirement in ("DNS-011", "DNS-014", "DNS-015", "DNS-016", "ROUTE-017", "ROUTE-021", "POL-017", "CP-010"):
+        assert f"-{requirement}\n" in text
+    assert f"All DNS pods are force-deleted\n   Targets:   {EAST}/coredns\n" in text
+    assert "NET-UNDR-008" not in text
+
+
 def test_refuses_what_a_run_would_refuse_because_of_the_pods(plan, monkeypatch):
     def refuse(_self, request):
         raise outage.OutageError("database pods would lose their data", where=request.regions[0])
 
-    monkeypatch.setattr(outage.KubernetesOutages, "check_targets", refuse)
+    monkeypatch.setattr(GuardedOutages, "dry_run", refuse)
     code, text = plan("--outage", f"pods-{WEST}")
     assert code == 1
     assert f"REFUSED:   {WEST}: database pods would lose their data" in text

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from meshproof.kube.cluster import Cluster
-from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from tests.topologies import aws_calico
 
 
@@ -14,7 +14,9 @@ from tests.topologies import aws_calico
 def fleet(tmp_path):
     """Return a one-cluster fleet with its journal in a temporary directory."""
     handles = (ClusterHandle("us-east-1", "config", "us-east-1"),)
-    return Fleet(aws_calico("unit", regions=2).plan, "lab", handles, frozenset(), state_dir=str(tmp_path))
+    return Fleet(
+        aws_calico("unit", regions=2).plan, "lab", handles, frozenset({Capability.DISRUPTION}), state_dir=str(tmp_path)
+    )
 
 
 @pytest.fixture

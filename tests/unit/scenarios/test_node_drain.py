@@ -46,7 +46,7 @@ def churn():
 
 @pytest.fixture
 def drain(churn):
-    return NodeDrain(SimpleNamespace(cluster=lambda _region: Cluster()), churn)
+    return NodeDrain(SimpleNamespace(cluster=lambda _region: Cluster()), churn, disruptor=None)
 
 
 def test_tolerates_custom_taints_but_not_cordon(drain, churn):

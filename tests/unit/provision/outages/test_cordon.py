@@ -4,10 +4,15 @@ import pytest
 
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages import cordon as outage
-from meshproof.provision.outages.cordon import node_cordoned
+from meshproof.provision.outages.cordon import CORDONED, plan_cordon
 from meshproof.provision.outages.journal import journal_of
+from tests.guards import applied
 
 NODE = "us-east-1-node-4"
+
+
+def node_cordoned(fleet, region, node):
+    return applied(fleet, f"{node} of {region} cordoned", lambda: plan_cordon(fleet.cluster(region), node))
 
 
 class FakeApi:
@@ -15,13 +20,15 @@ class FakeApi:
 
     def __init__(self):
         self.spec = {"podCIDR": "192.168.0.0/24"}
+        self.annotations = {}
 
     def get(self, path, **parameters):
         assert (path, parameters) == ("/api/v1/nodes", {"fieldSelector": f"metadata.name={NODE}"})
-        return {"items": [{"spec": self.spec}]}
+        return {"items": [{"metadata": {"annotations": self.annotations}, "spec": self.spec}]}
 
     def patch(self, path, changes):
         assert path == f"/api/v1/nodes/{NODE}"
+        self.annotations = {key: value for key, value in changes["metadata"]["annotations"].items() if value}
         merged = self.spec | changes["spec"]
         self.spec = {key: value for key, value in merged.items() if value is not None}
 
@@ -51,6 +58,7 @@ def test_heal_uncordons_from_journal(api, fleet):
         rollbacks = journal_of(fleet).read().rollbacks
     journal_of(fleet).write("unit", "a node cordoned", rollbacks)
     api.spec["unschedulable"] = True
+    api.annotations[CORDONED] = "true"
     assert f"us-east-1: node {NODE} uncordoned" in journal_of(fleet).heal()
     assert "unschedulable" not in api.spec
 

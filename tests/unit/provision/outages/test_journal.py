@@ -13,10 +13,11 @@ import pytest
 from meshproof.lab.topology import aws_calico
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest, journal
+from meshproof.provision.outages.guard import GuardedOutages, OutageSteps
 from meshproof.provision.outages.journal import Journal, journal_of, journals_of
-from meshproof.provision.outages.journaled import JournaledOutages, OutageSteps
 from meshproof.provision.process import Process
 from meshproof.provision.provider import allow_disruption
+from tests.guards import local_guard
 
 ORDER = OutageRequest(OutageMode.ISOLATION, ("us-east-1",))
 
@@ -64,8 +65,9 @@ def fault_file(tmp_path):
 
 @pytest.fixture
 def outages(fleet, fault_file):
-    return JournaledOutages(
-        fleet, {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), lambda: inject_fault(fault_file))}
+    return GuardedOutages(
+        local_guard(fleet),
+        {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), lambda: inject_fault(fault_file))},
     )
 
 
@@ -96,8 +98,8 @@ def test_journals_before_injection(fleet, fault_file):
         entries.append(journal_of(fleet).read())
         return ()
 
-    outages = JournaledOutages(
-        fleet, {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), read_journal)}
+    outages = GuardedOutages(
+        local_guard(fleet), {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), read_journal)}
     )
     outages.begin(ORDER)
     outages.heal()
@@ -119,7 +121,7 @@ def test_restores_one_of_two_regions(fleet, fault_file, tmp_path):
     other = tmp_path / "other"
     rollbacks = (Deleted(str(fault_file), EAST), Deleted(str(other), WEST), Deleted(str(tmp_path / "timer")))
     steps = OutageSteps(rollbacks, lambda: (fault_file.touch(), other.touch(), ())[-1])
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: steps})
+    outages = GuardedOutages(local_guard(fleet), {ORDER.mode: lambda order: steps})
     outages.begin(ORDER)
     assert outages.restore_region(EAST) == (f"{fault_file} deleted",)
     assert other.exists()
@@ -144,7 +146,9 @@ def test_heals_failed_injection(fleet, fault_file, problem):
         fault_file.touch()
         raise problem
 
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), fail)})
+    outages = GuardedOutages(
+        local_guard(fleet), {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), fail)}
+    )
     with pytest.raises(type(problem)):
         outages.begin(ORDER)
     assert not fault_file.exists()
@@ -160,7 +164,7 @@ def test_heals_abandoned_outage_first(outages, fleet, fault_file, tmp_path):
     order = []
     other = tmp_path / "other"
     steps = OutageSteps((Deleted(str(other)),), lambda: order.append(fault_file.exists()) or ())
-    JournaledOutages(fleet, {ORDER.mode: lambda _: steps}).begin(ORDER)
+    GuardedOutages(local_guard(fleet), {ORDER.mode: lambda _: steps}).begin(ORDER)
 
     assert order == [False]
     assert journal_of(fleet).heal()
@@ -183,7 +187,7 @@ def test_failed_rollback_stays_in_journal(fleet, fault_file, tmp_path):
     steps = OutageSteps(
         (Deleted(str(fault_file)), Deleted(str(other))), lambda: (fault_file.mkdir(), other.touch(), ())[-1]
     )
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: steps})
+    outages = GuardedOutages(local_guard(fleet), {ORDER.mode: lambda order: steps})
     outages.begin(ORDER)
     with pytest.raises(OutageError, match="could not be healed"):
         outages.heal()
@@ -256,9 +260,9 @@ def test_lab_journal_is_in_state_directory(tmp_path):
 def test_allow_disruption_enables_modes(fleet):
     read_only = Fleet(fleet.plan, "attach", fleet.clusters, frozenset({Capability.DATABASE_PODS}))
     planners = {mode: lambda order: OutageSteps((), lambda: ()) for mode in OutageMode}
-    assert JournaledOutages(read_only, planners).modes == frozenset()
+    assert GuardedOutages(local_guard(read_only), planners).modes == frozenset()
     assert read_only.outage_modes == frozenset()
 
     allowed = allow_disruption(read_only, "prod")
-    assert allowed.outage_modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN, OutageMode.ROUTING}
-    assert JournaledOutages(allowed, planners).modes
+    assert allowed.outage_modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN}
+    assert GuardedOutages(local_guard(allowed), planners).modes

@@ -11,9 +11,10 @@ from meshproof.kube.errors import ApiError, ExecFailed
 from meshproof.kube.exec import ExecResult
 from meshproof.model.fleet import Capability, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas
+from meshproof.provision.outages.guard import GuardedOutages
 from meshproof.provision.outages.journal import journal_of
-from meshproof.provision.outages.journaled import JournaledOutages
 from meshproof.provision.provider import allow_disruption
+from tests.guards import local_guard
 
 EAST = "us-east-1"
 SELECTOR = "app=cockroachdb"
@@ -90,7 +91,9 @@ class FakeApi:
         assert (path, parameters) == (self.base, {"labelSelector": ""})
         return {"items": [self.pod(name) for name in self.names], "metadata": {"resourceVersion": "1"}}
 
-    def update(self, path, content):
+    def update(self, path, content, **query):
+        if "dryRun" in query:
+            return
         if path == OPERATOR:
             self.operators = content["spec"]["replicas"]
             self.log.append(f"operator at {self.operators}")
@@ -125,7 +128,7 @@ def outages(fleet, request):
     database = replace(database_of(fleet.plan), operator=getattr(request, "param", None))
     fleet = replace(fleet, plan=replace(fleet.plan, database=database))
     allowed = allow_disruption(replace(fleet, capabilities=frozenset({Capability.DATABASE_PODS})), fleet.plan.name)
-    injector = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).planners)
+    injector = GuardedOutages(local_guard(allowed), kubernetes.KubernetesOutages(allowed).planners)
     yield injector
     injector.heal()
 
@@ -263,18 +266,18 @@ DELETES_CLAIMS = {"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete
         ("claim", "metadata", owned_by("Pod"), "lose their data"),
     ],
 )
-def test_refuses_pods_that_might_not_return_as_they_were(api, outages, fleet, mode, kind, section, change, message):
+def test_refuses_pods_that_might_not_return_as_they_were(api, outages, mode, kind, section, change, message):
     api.spec = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}
     getattr(api, kind)[section].update(change)
-    for attempt in (kubernetes.KubernetesOutages(fleet).check_targets, outages.begin):
+    for attempt in (outages.dry_run, outages.begin):
         with pytest.raises(OutageError, match=message):
             attempt(OutageRequest(mode, (EAST,)))
     assert api.log == []
 
 
-def test_refuses_only_the_scale_down_if_that_deletes_the_claims(api, outages, fleet):
+def test_refuses_only_the_scale_down_if_that_deletes_the_claims(api, outages):
     api.stateful_set["spec"] |= DELETES_CLAIMS
-    for attempt in (kubernetes.KubernetesOutages(fleet).check_targets, outages.begin):
+    for attempt in (outages.dry_run, outages.begin):
         with pytest.raises(OutageError, match="whenScaled: Delete"):
             attempt(OutageRequest(OutageMode.PODS, (EAST,)))
     assert api.log == []
@@ -282,8 +285,19 @@ def test_refuses_only_the_scale_down_if_that_deletes_the_claims(api, outages, fl
     assert api.log == [f"deleted {api.names[0]}"]
 
 
-def test_refuses_a_retention_policy_that_is_set_while_the_timer_starts(api, outages, monkeypatch):
-    monkeypatch.setattr(kubernetes, "start_timer", lambda *_: api.stateful_set["spec"].update(DELETES_CLAIMS))
+def test_refuses_a_retention_policy_that_is_set_after_the_planning(api, outages):
     with pytest.raises(OutageError, match="whenScaled: Delete"):
-        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
+        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)), lambda: api.stateful_set["spec"].update(DELETES_CLAIMS))
     assert api.log == []
+
+
+def test_checks_preconditions_after_each_slow_step(api, fleet, monkeypatch):
+    monkeypatch.setattr(kubernetes, "start_timer", lambda *_: api.log.append("timer"))
+    monkeypatch.setattr(replicas.jobs, "delete_job", lambda *_: None)
+    monkeypatch.setattr(replicas.jobs, "outage_pods", lambda *_: [])
+    plan = replace(fleet.plan, database=replace(database_of(fleet.plan), operator="operators/crdb"))
+    fleet = replace(fleet, plan=plan, outage_timer=True, outage_modes=frozenset({OutageMode.PODS}))
+    outages = GuardedOutages(local_guard(fleet), kubernetes.KubernetesOutages(fleet).planners)
+    with pytest.raises(OutageError, match="the timer no longer runs"):
+        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)), lambda: api.log.append("check"))
+    assert api.log == ["check", "timer", "timer", "check", "operator at 0", "check", "operator at 1"]

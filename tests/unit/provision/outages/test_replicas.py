@@ -8,8 +8,9 @@ from tenacity import wait_none
 
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages import replicas as outage
+from meshproof.provision.outages.components import plan_scale_down
 from meshproof.provision.outages.journal import journal_of
-from meshproof.provision.outages.replicas import deployment_scaled_to_zero
+from tests.guards import applied
 
 EAST = "us-east-1"
 TYPHA = "/apis/apps/v1/namespaces/calico-system/deployments/calico-typha"
@@ -33,7 +34,9 @@ class FakeApi:
         spec = {"replicas": self.replicas} if self.replicas else {}
         return {"metadata": {}, "spec": spec, "status": {"selector": "k8s-app=calico-typha"}}
 
-    def update(self, path, content):
+    def update(self, path, content, **query):
+        if "dryRun" in query:
+            return
         assert path == f"{TYPHA}/scale"
         self.replicas = content["spec"]["replicas"]
         if not self.stuck:
@@ -49,8 +52,12 @@ def api(connect, monkeypatch):
     return connect(outage, FakeApi())
 
 
-def without_typha(fleet):
-    return deployment_scaled_to_zero(fleet, EAST, "calico-system", "calico-typha")
+def without_typha(fleet, operator=None):
+    return applied(
+        fleet,
+        "calico-typha of us-east-1 scaled to zero",
+        lambda: plan_scale_down(fleet, EAST, "calico-system", "calico-typha", operator),
+    )
 
 
 class OperatedApi(FakeApi):
@@ -65,7 +72,9 @@ class OperatedApi(FakeApi):
             return self.operator.get(as_typha(path), **parameters)
         return super().get(path, **parameters)
 
-    def update(self, path, content):
+    def update(self, path, content, **query):
+        if "dryRun" in query:
+            return
         if "tigera-operator" in path:
             self.operator.update(as_typha(path), content)
         elif not self.operator.pods:
@@ -79,7 +88,7 @@ def as_typha(path):
 @pytest.mark.usefixtures("api")
 def test_pauses_the_operator_that_would_undo_it(connect, fleet):
     api = connect(outage, OperatedApi())
-    with deployment_scaled_to_zero(fleet, EAST, "calico-system", "calico-typha", ("tigera-operator",) * 2):
+    with without_typha(fleet, ("tigera-operator",) * 2):
         assert (api.pods, api.operator.pods) == (0, 0)
     assert (api.pods, api.operator.pods) == (2, 2)
 

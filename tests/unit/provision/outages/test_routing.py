@@ -7,8 +7,9 @@ import pytest
 from meshproof.model.fleet import Capability, OutageMode
 from meshproof.model.plan import Cni, RouteReflectors
 from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods
-from meshproof.provision.outages.journaled import JournaledOutages
+from meshproof.provision.outages.guard import GuardedOutages
 from meshproof.provision.provider import allow_disruption
+from tests.guards import local_guard
 from tests.topologies import vary
 
 EAST = "us-east-1"
@@ -54,9 +55,11 @@ def restart(fleet, connect):
             connect(module, api)
         regions = tuple(replace(each, **region) for each in fleet.plan.regions)
         plan = vary(fleet.plan, cni=cni, regions=regions)
-        capable = replace(fleet, plan=plan, capabilities=frozenset({Capability.DATABASE_PODS}))
+        capable = replace(
+            fleet, plan=plan, capabilities=frozenset({Capability.DATABASE_PODS, Capability.CNI_DISRUPTION})
+        )
         allowed = allow_disruption(capable, plan.name)
-        outages = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).planners)
+        outages = GuardedOutages(local_guard(allowed), kubernetes.KubernetesOutages(allowed).planners)
         outages.begin(ORDER)
         outages.heal()
         return api.deleted

@@ -84,6 +84,7 @@ class Model(CockroachDB):
         self.clock, self.defects = clock, frozenset(defects)
         self.voters = dict.fromkeys(("system", "shop.orders", *TABLE_OF.values()), SPREAD) | (voters or {})
         self.dead, self.isolated, self.unpowered = set(), set(), set()
+        self.unready = set()
         self.restarts = dict.fromkeys(NODES, 0)
         self.lost_at = self.healed_at = None
         self.failovers, self.stalled_until = 0, 0.0
@@ -308,11 +309,14 @@ class ModelOutages:
     """Injects faults into a Model. If `broken` is set, it is raised after the injection."""
 
     modes = frozenset(OutageMode)
+    active = False
 
     def __init__(self, model):
         self.model, self.broken, self.log, self.ttl = model, None, [], timedelta(0)
 
-    def begin(self, order):
+    def begin(self, order, precondition):
+        precondition()
+        self.active = True
         self.ttl = order.ttl
         self.log.append(f"begin {order.mode.value} {','.join(order.regions)}")
         self.model.lose(order.mode, order.regions)
@@ -329,6 +333,9 @@ class ModelOutages:
         return ()
 
     def heal(self):
+        if not self.active:
+            return ()
+        self.active = False
         self.log.append("heal")
         self.model.restore()
         return ()
@@ -355,7 +362,17 @@ class ModelMonitor:
         if "API stays down" in self._model.defects and self._model.failovers:
             raise ProbeError("no answer")
         return tuple(
-            DatabasePod(at, at, pod_name(n), f"uid-{n}", f"node-{n}", "Running", True, self._model.restarts[n], "image")
+            DatabasePod(
+                at,
+                at,
+                pod_name(n),
+                f"uid-{n}",
+                f"node-{n}",
+                "Running",
+                n not in self._model.unready,
+                self._model.restarts[n],
+                "image",
+            )
             for n, at in NODES.items()
         )
 

@@ -11,6 +11,7 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Outage
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.provision.errors import ProvisionError
+from meshproof.scenarios.preconditions import PreconditionError, QuorumLossError
 from meshproof.scenarios.survival.cache import OutageCache
 from meshproof.scenarios.survival.experiments import (
     Experiment,
@@ -19,7 +20,6 @@ from meshproof.scenarios.survival.experiments import (
     experiments_for,
     plan_experiments,
 )
-from meshproof.scenarios.survival.runner import PreconditionError, QuorumLossError
 from tests.topologies import aws_calico
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST
 

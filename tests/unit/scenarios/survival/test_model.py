@@ -15,8 +15,8 @@ from meshproof.model.facts.operation import OperationResult
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Budgets, Canary, OutageSettings
 from meshproof.model.verdict import Outcome
+from meshproof.scenarios.preconditions import PreconditionError, QuorumLossError
 from meshproof.scenarios.survival.experiments import Experiment, TargetRegions, plan_experiments
-from meshproof.scenarios.survival.runner import PreconditionError, QuorumLossError
 from meshproof.scenarios.survival.workload import WorkloadRate
 from meshproof.suites.survival.test_control_plane import test_healthy_regions_do_not_restart
 from meshproof.suites.survival.test_failover import (

@@ -15,6 +15,7 @@ import pytest
 import tenacity
 
 from meshproof.probes.database.cockroachdb import adapter
+from meshproof.provision.outages import guard, lease, recovery
 from meshproof.scenarios.survival import history, runner, workload
 
 
@@ -58,7 +59,7 @@ class Clock:
                 turn.lock.release()
                 return
 
-    def map_concurrently(self, work, items):
+    def map_concurrently(self, work, items, catch=()):
         results = {}
 
         def run(index):
@@ -72,7 +73,8 @@ class Clock:
             for thread in threads:
                 action(thread)
         for error in (each for each in results.values() if isinstance(each, Exception)):
-            raise error
+            if not isinstance(error, catch):
+                raise error
         return [(item, results[index]) for index, item in enumerate(items)]
 
 
@@ -133,17 +135,18 @@ class Thread:
 
 @contextmanager
 def virtual_time():
-    """Put the outage runner, its workload and the CockroachDB adapter on a new `Clock`, and yield it."""
+    """Put the outage runner, its workload, the guard and the CockroachDB adapter on a new `Clock`, and yield it."""
     clock = Clock()
     time = SimpleNamespace(monotonic=lambda: clock.now, time=lambda: 1.8e9 + clock.now, sleep=clock.sleep)
     threads = SimpleNamespace(
         Condition=lambda: Condition(clock), Event=lambda: Event(clock), Thread=lambda **keys: Thread(clock, **keys)
     )
     with pytest.MonkeyPatch.context() as patch:
-        for module in (adapter, history, runner, workload, tenacity, tenacity.nap):
+        for module in (adapter, guard, history, runner, workload, tenacity, tenacity.nap):
             patch.setattr(module, "time", time)
-        for module in (runner, workload):
+        for module in (lease, runner, workload):
             patch.setattr(module, "threading", threads)
-        patch.setattr(runner, "map_concurrently", clock.map_concurrently)
+        for module in (lease, recovery, runner):
+            patch.setattr(module, "map_concurrently", clock.map_concurrently)
         patch.setattr(history, "POLL_INTERVAL_S", 1.0)
         yield clock

@@ -1,0 +1,149 @@
+"""What checks may do to the environment, apart from regional outages (`OutageMode`).
+
+A check declares one of these with `@requirement(..., disrupts=...)`. `meshproof outage plan` prints the declaration,
+and a run refuses any change that differs from it.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from meshproof.model.fleet import Capability
+from meshproof.model.plan import Cni, Plan
+
+CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
+"""The Deployment that connects a cluster's CNI control plane to the mesh."""
+
+_AGENTS = {Cni.CALICO_BGP: "calico-node", Cni.CILIUM_CLUSTERMESH: "cilium"}
+
+RECREATED = "none is needed: the pods' controllers recreate them"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Disruption:
+    """A change to the environment.
+
+    Attributes:
+        fault: what is done.
+        regions: where it is done.
+        target: the workload, or the kind of object, in each of those regions.
+        impact: what others may notice.
+        rollback: how it is undone.
+        has_timer: whether `outages.timer` undoes it if the runner is lost; None if nothing has to be undone then.
+        consent: what it needs beyond `--allow-disruption`, because it affects other workloads than the database.
+        affects_database: it takes database nodes away, so a violation that bears on survival refuses it.
+        requires: the requirements whose violation means that the target might not come back.
+    """
+
+    fault: str
+    regions: Callable[[Plan], tuple[str, ...]]
+    target: Callable[[Plan], str]
+    impact: str
+    rollback: str = RECREATED
+    has_timer: bool | None = None
+    consent: Capability | None = None
+    affects_database: bool = False
+    requires: tuple[str, ...] = ()
+
+
+def _all_regions(plan: Plan) -> tuple[str, ...]:
+    return tuple(region.name for region in plan.regions)
+
+
+def _first_region(plan: Plan) -> tuple[str, ...]:
+    return _all_regions(plan)[:1]
+
+
+def _last_region(plan: Plan) -> tuple[str, ...]:
+    return _all_regions(plan)[-1:]
+
+
+def _first_region_with_several_nodes(plan: Plan) -> tuple[str, ...]:
+    return tuple(region.name for region in plan.regions if region.node_count > 1)[:1]
+
+
+_DNS_CAN_START = ("NET-DNS-004",)
+_CNI_CAN_START = ("MESH-CP-001",)
+
+DELETE_DATABASE_POD = Disruption(
+    fault="The first database pod is deleted, with a grace period of 1 s",
+    regions=_first_region,
+    target=lambda plan: plan.database.service if plan.database else "",
+    impact="sessions on that database node break",
+    affects_database=True,
+)
+DELETE_DNS_POD = Disruption(
+    fault="One DNS pod is force-deleted",
+    regions=_last_region,
+    target=lambda plan: plan.dns.deployment,
+    impact="any workload in the cluster may lose DNS queries",
+    consent=Capability.DNS_DISRUPTION,
+    requires=_DNS_CAN_START,
+)
+DELETE_ALL_DNS_PODS = Disruption(
+    fault="All DNS pods are force-deleted",
+    regions=_first_region,
+    target=lambda plan: plan.dns.deployment,
+    impact="NO workload in the cluster has DNS until new pods are Ready",
+    consent=Capability.DNS_DISRUPTION,
+    requires=_DNS_CAN_START,
+)
+STOP_DNS = Disruption(
+    fault="The DNS Deployment is scaled to zero",
+    regions=_last_region,
+    target=lambda plan: plan.dns.deployment,
+    impact="NO workload in the cluster has DNS until new pods are Ready",
+    rollback="it is scaled back",
+    has_timer=True,
+    consent=Capability.DNS_DISRUPTION,
+    requires=_DNS_CAN_START,
+)
+STOP_MESH_CONTROL_PLANE = Disruption(
+    fault="The mesh control plane, and a Tigera operator that manages it, are scaled to zero",
+    regions=_last_region,
+    target=lambda plan: CONTROL_PLANES[plan.cni],
+    impact="changes to any workload's pods and policies may not propagate",
+    rollback="they are scaled back",
+    has_timer=True,
+    consent=Capability.CNI_DISRUPTION,
+    requires=_CNI_CAN_START,
+)
+DELETE_CNI_AGENT = Disruption(
+    fault="The CNI agent's pod on one node is deleted, with a grace period of 1 s",
+    regions=_first_region,
+    target=lambda plan: _AGENTS[plan.cni],
+    impact="any workload on that node may lose traffic",
+    consent=Capability.CNI_DISRUPTION,
+    requires=_CNI_CAN_START,
+)
+CORDON_NODE = Disruption(
+    fault="One node is cordoned, and a probe pod is evicted from it",
+    regions=_first_region_with_several_nodes,
+    target=lambda _: "node",
+    impact="no workload can be scheduled on that node",
+    rollback="it is uncordoned",
+    has_timer=False,
+    consent=Capability.NODE_DISRUPTION,
+)
+REMOVE_PEERING = Disruption(
+    fault="The routes of one VPC peering are deleted",
+    regions=lambda plan: _all_regions(plan)[:2],
+    target=lambda _: "router",
+    impact="all traffic between the two regions is lost",
+    rollback="the routes are added again",
+    has_timer=False,
+    affects_database=True,
+)
+CHURN_ROUTES = Disruption(
+    fault="A probe pod is created and deleted",
+    regions=_first_region,
+    target=lambda _: "probe",
+    impact="all nodes learn and forget its address; Calico may allocate an IPAM block",
+    rollback="the pod is deleted, or expires",
+)
+ISOLATE_TEST_PODS = Disruption(
+    fault="A temporary NetworkPolicy selects one test pod",
+    regions=_all_regions,
+    target=lambda _: "probe",
+    impact="none on other pods",
+    rollback="the policy is deleted with its pod",
+)

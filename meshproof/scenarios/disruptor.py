@@ -1,0 +1,85 @@
+"""Pass the one disruption that a check has declared to the guard, together with its preconditions."""
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.disruption import DELETE_DATABASE_POD, Disruption
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.facts import DatabasePod
+from meshproof.model.fleet import Capability, OutageMode
+from meshproof.model.formatting import format_list
+from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.observers.formation.workloads import read_pods
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.components import component_ttl
+from meshproof.provision.outages.guard import Guard, OutageSteps
+from meshproof.scenarios.preconditions import PreconditionError, QuorumLossError, require_healthy, require_quorum
+
+RECOVERY_TIMEOUT = timedelta(seconds=60)
+"""The wait for a database that is still recovering from the previous disruption."""
+
+
+@dataclass(frozen=True)
+class Disruptor:
+    """The access of one check to the guard.
+
+    Attributes:
+        declared: the check's `disrupts`.
+        database: returns the database client; called only if the environment has a login.
+        accepted: the databases whose loss of quorum the user has accepted.
+    """
+
+    guard: Guard
+    clusters: Clusters
+    declared: Disruption | None
+    database: Callable[[], DatabaseAdapter]
+    accepted: Collection[str] = ()
+
+    @contextmanager
+    def applied(
+        self, disruption: Disruption, regions: Sequence[str], plan: Callable[[], OutageSteps]
+    ) -> Iterator[None]:
+        """Keep a disruption in effect during the block.
+
+        Raises:
+            RequirementInconclusive: it was refused, or could not be injected or rolled back.
+        """
+        fleet = self.guard.fleet
+        description = f"disruption of {disruption.target(fleet.plan)} in {format_list(regions)}"
+        if disruption is not self.declared or tuple(regions) != disruption.regions(fleet.plan):
+            raise RequirementInconclusive(f"the check does not declare this {description}; nothing was changed")
+        precondition = partial(self._require_safe, disruption, regions)
+        try:
+            with self.guard.applied(description, plan, ttl=component_ttl(fleet.plan), precondition=precondition):
+                yield
+        except (OutageError, PreconditionError, QuorumLossError) as error:
+            details = (" ".join(line.split()) for line in str(error).splitlines())
+            raise RequirementInconclusive("; ".join(details)) from error
+
+    def apply(self, disruption: Disruption, regions: Sequence[str], plan: Callable[[], OutageSteps]) -> None:
+        """Inject a disruption that needs no rollback. Raises as `applied`."""
+        with self.applied(disruption, regions, plan):
+            pass
+
+    def _require_safe(self, disruption: Disruption, regions: Sequence[str]) -> None:
+        plan = self.guard.fleet.plan
+        capabilities = self.guard.fleet.effective_capabilities
+        if Capability.DATABASE_WORKLOAD not in capabilities:
+            return
+        database = self.database() if Capability.DATABASE in capabilities else None
+        require_healthy(plan, database, self._pods, RECOVERY_TIMEOUT)
+        if disruption is not DELETE_DATABASE_POD:
+            return
+        if database is None:
+            raise PreconditionError("no fault was injected: without database.access, the placement is unknown")
+        require_quorum(plan, database, self._pods(), mode=OutageMode.SHUTDOWN, regions=regions, accepted=self.accepted)
+        require_healthy(plan, database, self._pods, RECOVERY_TIMEOUT)  # listing the ranges can take minutes
+
+    def _pods(self) -> list[DatabasePod]:
+        database = database_of(self.guard.fleet.plan)
+        return [pod for region in self.clusters.regions for pod in read_pods(self.clusters.cluster(region), database)]

@@ -1,0 +1,90 @@
+"""Plan the disruption of one component: stop a Deployment, or delete pods. The guard carries the plans out."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from functools import partial
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.database import controller_of
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.model.plan import Plan
+from meshproof.provision.connection import connected
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.guard import OutageSteps
+from meshproof.provision.outages.pods import delete_targets, find_database_pods
+from meshproof.provision.outages.replicas import (
+    DEPLOYMENTS,
+    pods_path,
+    require_timers,
+    scale_to_zero,
+    snapshot_replicas,
+    start_timer,
+    verify_scaling,
+    wait_until_ready,
+    with_timer,
+)
+
+
+def component_ttl(plan: Plan) -> timedelta:
+    """Return the time after which a timer restores a component."""
+    return timedelta(minutes=3) + 4 * plan.budgets.convergence
+
+
+def plan_scale_down(
+    fleet: Fleet, region: str, namespace: str, name: str, operator: tuple[str, str] | None = None
+) -> OutageSteps:
+    """Plan to scale a Deployment to zero. Raises OutageError.
+
+    `operator` is the (namespace, name) of a Deployment that would undo this. It is stopped first and restored last.
+    """
+    handle = fleet.cluster(region)
+    workloads = [with_timer(fleet, snapshot_replicas(handle, namespace, DEPLOYMENTS, name))]
+    if operator:
+        workloads.append(with_timer(fleet, snapshot_replicas(handle, operator[0], DEPLOYMENTS, operator[1])))
+
+    def start_timers() -> None:
+        for workload in workloads:
+            start_timer(fleet, workload, component_ttl(fleet.plan))
+
+    def inject() -> tuple[()]:
+        require_timers(fleet, workloads)
+        for workload in reversed(workloads):
+            scale_to_zero(handle, workload)
+        return ()
+
+    return OutageSteps(
+        tuple(workloads),
+        inject,
+        prepare=(start_timers,) if fleet.outage_timer else (),
+        verify_rollback=lambda _until: verify_scaling(fleet, workloads),
+        settle=partial(wait_until_ready, handle, workloads[0]),
+    )
+
+
+def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grace_seconds: int) -> OutageSteps:
+    """Plan to delete stateless pods. Raises OutageError if one would not be recreated."""
+    if orphans := [pod["metadata"]["name"] for pod in pods if not controller_of(pod)[0]]:
+        what = "pods without a controller would not be recreated; none was deleted"
+        raise OutageError(what, where=handle.region, observed=", ".join(orphans))
+
+    def inject() -> tuple[()]:
+        with connected(handle, OutageError) as api:
+            for pod in pods:
+                metadata = pod["metadata"]
+                api.delete(f"{pods_path(metadata['namespace'])}/{metadata['name']}", grace_seconds=grace_seconds)
+        return ()
+
+    return OutageSteps((), inject)
+
+
+def plan_database_pod_deletion(fleet: Fleet, region: str) -> OutageSteps:
+    """Plan to delete a region's first database pod. Raises OutageError unless it would return with its data."""
+    find = partial(find_database_pods, fleet.cluster(region), database_of(fleet.plan), limit=1)
+    find()
+
+    def inject() -> tuple[()]:
+        delete_targets(find(), grace=1)
+        return ()
+
+    return OutageSteps((), inject)

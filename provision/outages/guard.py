@@ -1,0 +1,220 @@
+"""The one path by which a run changes what it does not own: the database, DNS, the CNI, nodes and the cloud.
+
+Planners only read, and describe a change as `OutageSteps`. `Guard.begin` alone carries the steps out.
+"""
+
+import math
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from types import FrameType
+
+from meshproof.logs import timed
+from meshproof.model.facts.outage import PodTermination
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages.journal import Rollback, journal_of
+from meshproof.provision.outages.lease import RENEW_INTERVAL, DisruptionLease
+
+TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
+
+ROLLBACK_TIME = timedelta(minutes=5)
+"""Credentials must outlast a fault's TTL by this much."""
+
+
+@dataclass(frozen=True)
+class OutageSteps:
+    """How to inject one fault and roll it back. All steps raise OutageError.
+
+    Attributes:
+        rollbacks: the actions that undo the fault, determined before injection.
+        inject: returns when the fault has taken effect.
+        prepare: slow steps that precede it, such as starting timers. The preconditions are checked again after each.
+        verify_rollback: establishes, without a change, that the rollbacks are permitted and stay so until a given time.
+        settle: waits until the rollbacks have taken effect.
+    """
+
+    rollbacks: tuple[Rollback, ...]
+    inject: Callable[[], tuple[PodTermination, ...]]
+    prepare: tuple[Callable[[], None], ...] = ()
+    verify_rollback: Callable[[datetime], object] = lambda _until: None
+    settle: Callable[[], None] = lambda: None
+
+
+OutagePlanner = Callable[[OutageRequest], OutageSteps]
+"""Plans an outage without changing the environment. Raises OutageError."""
+
+
+class Guard:
+    """Injects one fault at a time, and only if that is known to be safe.
+
+    Args:
+        fleet: the environment.
+        lease: must be held by this run.
+        refusal: returns why the run must not inject any more, or "". This is where a stop condition takes effect.
+    """
+
+    def __init__(self, fleet: Fleet, lease: DisruptionLease, refusal: Callable[[], str] = lambda: "") -> None:
+        self.fleet = fleet
+        self._lease = lease
+        self._refusal = refusal
+        self._journal = journal_of(fleet)
+        self._steps: OutageSteps | None = None
+        self._signal_handlers = ExitStack()
+
+    def begin(
+        self, description: str, plan: Callable[[], OutageSteps], *, ttl: timedelta, precondition: Callable[[], None]
+    ) -> tuple[PodTermination, ...]:
+        """Plan a fault, check the preconditions, record the rollbacks, and inject it. After any error, heal.
+
+        Args:
+            description: names the fault in the journal.
+            plan: called when earlier faults have been healed.
+            ttl: the longest time that the fault can last.
+            precondition: raises unless the database can bear the fault now. Its error is passed on.
+
+        Raises:
+            OutageError: the fault was refused, or could not be injected.
+        """
+        self.require_permission()
+        self.heal()
+        steps = plan()
+        self._check(steps, ttl, precondition)
+        self._signal_handlers.enter_context(interrupt_on_termination())
+        try:
+            self._journal.write(self.fleet.plan.name, description, steps.rollbacks)
+            self._steps = steps
+            self._lease.record(steps.rollbacks)
+            self._prepare(steps, ttl, precondition)
+            with timed(f"inject {description}", change=True):
+                return steps.inject()
+        except BaseException:
+            self.heal()
+            raise
+
+    def heal(self) -> tuple[str, ...]:
+        """Roll back everything in the journal; return a line per action. Idempotent. Raises OutageError."""
+        with self._signal_handlers:
+            lines = self._journal.heal()
+            if steps := self._steps:
+                self._steps = None
+                self._lease.forget(steps.rollbacks)
+                steps.settle()
+            return lines
+
+    def restore_region(self, region: str) -> tuple[str, ...]:
+        """Roll back one region's part of the fault. Raises OutageError."""
+        return self._journal.heal(region)
+
+    @contextmanager
+    def applied(
+        self, description: str, plan: Callable[[], OutageSteps], *, ttl: timedelta, precondition: Callable[[], None]
+    ) -> Iterator[None]:
+        """Call `begin` before the block, and `heal` after it."""
+        self.begin(description, plan, ttl=ttl, precondition=precondition)
+        try:
+            yield
+        finally:
+            self.heal()
+
+    def require_permission(self) -> None:
+        """Raise OutageError if this run may not inject, or may no longer."""
+        allowed = Capability.DISRUPTION in self.fleet.capabilities
+        if reason := self._refusal() if allowed else "it needs --allow-disruption":
+            raise OutageError(f"no fault was injected: {reason}")
+
+    def _check(self, steps: OutageSteps, ttl: timedelta, precondition: Callable[[], None]) -> None:
+        """Check what changes slowly first, so that the database's health is as recent as possible."""
+        self._lease.confirm(rollback_deadline(ttl))  # may wait for an API server
+        steps.verify_rollback(rollback_deadline(ttl))
+        precondition()
+        self._lease.confirm(rollback_deadline(ttl), within=RENEW_INTERVAL)
+        self.require_permission()
+
+    def _prepare(self, steps: OutageSteps, ttl: timedelta, precondition: Callable[[], None]) -> None:
+        deadline = math.inf
+        for step in steps.prepare:
+            step()
+            deadline = min(deadline, time.monotonic() + ttl.total_seconds() / 2)
+            self._check(steps, ttl, precondition)
+            if time.monotonic() > deadline:
+                raise OutageError("no fault was injected: checking the preconditions used up half of the timer's delay")
+
+
+def rollback_deadline(ttl: timedelta) -> datetime:
+    """Return the time by which a fault that starts now has been rolled back."""
+    return datetime.now(UTC) + ttl + ROLLBACK_TIME
+
+
+class GuardedOutages:
+    """Implements `meshproof.provision.outages.Outages` for the modes that have a planner and that the fleet allows."""
+
+    def __init__(self, guard: Guard, planners: Mapping[OutageMode, OutagePlanner]) -> None:
+        fleet = guard.fleet
+        allowed = fleet.outage_modes if Capability.DISRUPTION in fleet.capabilities else frozenset()
+        self._guard = guard
+        self._planners = {mode: planner for mode, planner in planners.items() if mode in allowed}
+
+    @property
+    def modes(self) -> frozenset[OutageMode]:
+        """The available outage modes."""
+        return frozenset(self._planners)
+
+    def dry_run(self, request: OutageRequest) -> None:
+        """Plan the outage and verify its rollback."""
+        self._plan(request).verify_rollback(rollback_deadline(request.ttl))
+
+    def begin(
+        self, request: OutageRequest, precondition: Callable[[], None] = lambda: None
+    ) -> tuple[PodTermination, ...]:
+        """Inject the outage through the guard."""
+        return self._guard.begin(str(request), partial(self._plan, request), ttl=request.ttl, precondition=precondition)
+
+    def heal(self) -> tuple[str, ...]:
+        """Roll back the outage."""
+        return self._guard.heal()
+
+    def restore_region(self, region: str) -> tuple[str, ...]:
+        """Roll back one region's part of the outage."""
+        return self._guard.restore_region(region)
+
+    def _plan(self, request: OutageRequest) -> OutageSteps:
+        fleet = self._guard.fleet
+        regions = {handle.region for handle in fleet.clusters}
+        if request.mode not in self._planners:
+            raise OutageError(
+                f"outage mode {request.mode.value} is not available",
+                where=fleet.plan.name,
+                expected=f"one of {', '.join(sorted(mode.value for mode in self.modes)) or 'none'}",
+            )
+        if not request.regions or not regions.issuperset(request.regions):
+            raise OutageError(
+                "the outage's regions are missing or unknown",
+                where=fleet.plan.name,
+                expected=f"one or more of {', '.join(sorted(regions))}",
+                observed=", ".join(request.regions) or "none",
+            )
+        return self._planners[request.mode](request)
+
+
+@contextmanager
+def interrupt_on_termination() -> Iterator[None]:
+    """Turn SIGTERM and SIGHUP into KeyboardInterrupt inside the block. Has no effect outside the main thread."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    handlers = {number: signal.signal(number, _interrupt) for number in TERMINATION_SIGNALS}
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+
+def _interrupt(number: int, frame: FrameType | None) -> None:
+    raise KeyboardInterrupt(signal.Signals(number).name)

@@ -1,0 +1,155 @@
+"""A check can inject only what it declares, with consent, and only while the database can bear it."""
+
+import ast
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from meshproof.cli.coverage import disruptive_checks
+from meshproof.fixtures.checks import all_checks
+from meshproof.model import disruption
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.probes.preflight import roles
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.components import plan_pod_deletion
+from meshproof.provision.outages.guard import OutageSteps
+from meshproof.provision.provider import allow_disruption
+from meshproof.scenarios.disruptor import Disruptor
+from tests.guards import local_guard
+from tests.paths import ROOT
+from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, modelled
+
+SHARED = {Capability.DNS_DISRUPTION, Capability.CNI_DISRUPTION, Capability.NODE_DISRUPTION}
+CALICO = frozenset(Capability) - {Capability.TUNNEL_MAP, Capability.NATIVE_ROUTING}
+
+
+@pytest.fixture
+def context(tmp_path, monkeypatch):
+    with modelled(tmp_path) as context:
+        monkeypatch.setattr(Disruptor, "_pods", lambda _: context.monitor.pods())
+        yield context
+
+
+def refusal(context, *, declared=disruption.DELETE_DATABASE_POD, region=EAST, capabilities=CALICO):
+    """Try to delete a database pod. Return why that was refused, or ""."""
+    injected = []
+    fleet = Fleet(PLAN, "attach", (), capabilities, state_dir=str(context.folder))
+    disruptor = Disruptor(local_guard(fleet), None, declared, lambda: context.database)
+    reason = ""
+    try:
+        disruptor.apply(disruption.DELETE_DATABASE_POD, [region], lambda: OutageSteps((), lambda: injected.append(1)))
+    except RequirementInconclusive as error:
+        reason = str(error)
+    assert bool(injected) != bool(reason)
+    return reason
+
+
+def test_only_the_declared_disruption_is_injected(context):
+    assert refusal(context) == ""
+    assert "does not declare" in refusal(context, declared=None)
+    assert "does not declare" in refusal(context, declared=disruption.DELETE_DNS_POD)
+    assert "does not declare" in refusal(context, region=WEST)
+    assert "--allow-disruption" in refusal(context, capabilities=CALICO - {Capability.DISRUPTION})
+
+
+@pytest.mark.parametrize("nodes", [{2, 3}, {9}])
+def test_no_pod_is_deleted_while_others_are_unready(context, nodes):
+    context.database.unready = nodes
+    assert "is not Ready" in refusal(context)
+
+
+def test_no_pod_is_deleted_while_another_terminates(context):
+    *others, last = context.monitor.pods()
+    context.monitor.pods = lambda: [*others, replace(last, terminating=True)]
+    assert "is terminating" in refusal(context)
+
+
+def test_no_pod_is_deleted_unless_all_data_keeps_its_quorum(context):
+    assert "placement is unknown" in refusal(context, capabilities=CALICO - {Capability.DATABASE})
+    context.database.voters["shop.orders"] = (1,)
+    assert "--accept-quorum-loss shop" in refusal(context)
+
+
+def test_a_dns_or_cni_pod_without_a_controller_is_not_deleted():
+    with pytest.raises(OutageError, match="would not be recreated"):
+        plan_pod_deletion(SimpleNamespace(region=EAST), [{"metadata": {"name": "coredns"}}], grace_seconds=0)
+
+
+@pytest.mark.parametrize(
+    ("consent", "requirements", "permission"),
+    [
+        (
+            Capability.DNS_DISRUPTION,
+            {"NET-DNS-014", "NET-DNS-015", "NET-DNS-016"},
+            "delete pods in namespace kube-system",
+        ),
+        (
+            Capability.CNI_DISRUPTION,
+            {"MESH-CP-010", "MESH-CP-011", "NET-ROUTE-021", "DB-SURV-009"},
+            "delete pods in namespace calico-system",
+        ),
+        (Capability.NODE_DISRUPTION, {"NET-ROUTE-017"}, "patch nodes at the cluster scope"),
+    ],
+)
+def test_shared_components_need_their_own_consent(consent, requirements, permission):
+    without = allow_disruption(Fleet(PLAN, "attach", (), CALICO - SHARED), PLAN.name)
+    given = allow_disruption(replace(without, capabilities=without.capabilities | {consent}), PLAN.name)
+    always = {check.name for check in disruptive_checks(without)}
+    assert {check.requirement for check in disruptive_checks(given) if check.name not in always} == requirements
+    assert OutageMode.ROUTING not in without.outage_modes
+    for fleet in (without, given):
+        granted = {str(rule) for role in roles(fleet, EAST) for rule in role.rules}
+        assert (permission in granted) is (fleet is given)
+
+
+def test_every_disruptive_check_declares_what_it_does():
+    for check in all_checks():
+        assert ("disruptive" in check.marks) is (bool(check.disruption) or "outages" in check.inputs), check.name
+
+
+OWN_WRITES = {
+    "meshproof/cli/commands/access.py": {"_request_token"},
+    "meshproof/gathering/dry_run.py": {"check_admission"},
+    "meshproof/scenarios/pod_churn.py": {"stop", "start"},
+    "probes/database/tunnel.py": {"_start_relay"},
+    "probes/observers/calico/federation.py": {"_is_allowed"},
+    "probes/observers/control_plane/global_service.py": {"create_global_service", "delete_global_service"},
+    "probes/observers/policy/kinds.py": {"_dry_run"},
+    "probes/observers/policy/pods.py": {"delete_test_pods", "open_node_ports", "_create"},
+    "probes/observers/policy/propagation.py": {"_probe_recreated", "_probe_relabelled"},
+    "probes/observers/policy/removal.py": {"isolated"},
+    "probes/preflight.py": {"_identify", "_allowed"},
+    "probes/runtime/agent_client.py": {"run_agent"},
+    "probes/runtime/deploy.py": {"remove", "delete_expired", "create"},
+    "probes/runtime/namespace.py": {"ensure_namespace", "release_namespace"},
+    "probes/runtime/rbac.py": {"apply"},
+    "suites/control_plane/test_remote_clusters.py": {"test_deleted_backend_is_withdrawn"},
+}
+"""The functions outside provision/ that write to a cluster. Each changes only meshproof's own objects, or nothing."""
+
+
+def is_write(node):
+    """Return whether this names a writing method of `Cluster` or a step of `OutageSteps`, or makes a writing exec."""
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+        arguments = len(node.args)  # these tell them from `dict.update` and `Thread.start`
+        return (node.func.attr == "update" and arguments == 2) or (node.func.attr == "start" and arguments == 3)
+    if isinstance(node, ast.keyword):
+        return node.arg == "read_only"
+    return isinstance(node, ast.Attribute) and node.attr in ("create", "patch", "delete", "inject")
+
+
+def writers():
+    found = {}
+    for folder in ("meshproof/cli", "meshproof/gathering", "meshproof/scenarios", "fixtures", "probes", "suites"):
+        for path in sorted((ROOT / folder).rglob("*.py")):
+            for top in ast.parse(path.read_text()).body:
+                for each in top.body if isinstance(top, ast.ClassDef) else [top]:
+                    if any(map(is_write, ast.walk(each))):
+                        found.setdefault(str(path.relative_to(ROOT)), set()).add(getattr(each, "name", ""))
+    return found
+
+
+def test_nothing_goes_around_the_guard():
+    assert writers() == OWN_WRITES, "to change what a run does not own, return OutageSteps and use the Disruptor"
