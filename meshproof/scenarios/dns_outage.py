@@ -113,8 +113,10 @@ class DnsOutage:
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:
-        """Return the FQDN and current address of the pod that `recreate_member` deletes."""
-        return self._first_record(region, self._members(region))
+        """Return the FQDN and address of the pod that `recreate_member` deletes; no address if a pod is missing."""
+        pods = self._members(region)
+        complete = len(pods) >= database_of(self._clusters.fleet.plan).replicas_in(region)
+        return self._first_record(region, pods if complete else ())
 
     def _first_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
         name, address = (pods[0]["metadata"]["name"], ipv4_of(pods[0])) if pods else ("*", None)

@@ -58,6 +58,7 @@ class DatabaseNode:
     clock_offset: float | None = None
     uptime: float | None = None
     timeline: int | None = None
+    decommissioning: bool = False
 
     @property
     def has_descriptor(self) -> bool:

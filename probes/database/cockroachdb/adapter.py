@@ -190,7 +190,7 @@ class CockroachDB:
     # --- status -----------------------------------------------------------------------------------------------------
 
     def unhealthy_reason(self) -> str:
-        """Return "" if all planned nodes are live and all ranges fully replicated, or else the reason.
+        """Return "" if all planned nodes are live and ready, and all ranges fully replicated, or else the reason.
 
         Callers poll this while the cluster is busiest. Until it is healthy, one session stays open, and the last reason
         is repeated until the metrics can have changed. "" is always a new result. Not thread-safe.
@@ -222,23 +222,36 @@ class CockroachDB:
         self._health_sessions.close()
 
     def _check_health(self, cluster: QueryFunction) -> str:
-        live = self._count_live_nodes(cluster)
-        if live < self._planned_nodes:
-            return f"{live} of {self._planned_nodes} nodes are live"
+        if reason := self._check_nodes(cluster):
+            return reason
         counts, gaps = self._counts(cluster)
         if gaps:
             return gaps[0].error
         unhealthy = _count_unhealthy_ranges(counts)
         return f"{unhealthy} ranges are under-replicated or unavailable" if unhealthy else ""
 
-    def _count_live_nodes(self, query: QueryFunction) -> int:
-        """Count by the liveness records or, without access to crdb_internal, by the readiness endpoints."""
+    def _check_nodes(self, query: QueryFunction) -> str:
+        """Count by the liveness records or, without access to crdb_internal, by the readiness endpoints.
+
+        A node that drains or decommissions is live, but will not stay. One that has just died stays live for seconds.
+        """
+        nodes: tuple[DatabaseNode, ...] = ()
         with ignore_errors("reading the node states", DatabaseError):
-            if known := [
-                node.live for node in statements.read_nodes(query, datetime.now(UTC)) if node.live is not None
-            ]:
-                return sum(known)
-        return sum(status == console.OK for _, status in self._console.readiness(self._members))
+            nodes = statements.read_nodes(query, datetime.now(UTC))
+        replies = self._console.readiness(self._members)
+        ready = sum(status == console.OK for _, status in replies)
+        known = [node.live for node in nodes if node.live is not None]
+        if (live := sum(known) if known else ready) < self._planned_nodes:
+            return f"{live} of {self._planned_nodes} nodes are live"
+        for node in nodes:
+            if node.decommissioning:
+                return f"node {node.name} is decommissioning"
+        # Where no endpoint of a region answers, the HTTP port is closed to the runner.
+        answering = {member.region for member, status in replies if status is not None}
+        for member, status in replies:
+            if status != console.OK and member.region in answering:
+                return f"{member} is not ready"
+        return ""
 
     def primary_region(self) -> str:
         """Return the primary region of the user's data; without one, that of the workload's leases or database."""

@@ -80,6 +80,9 @@ class RangeReader:
     def read_all(self) -> tuple[Ranges, bool]:
         """Return every range, and whether the node liveness range is among them."""
         rows = _list_cluster(self._query)
+        if any(_LIVENESS_KEY.match(row["start_key"]) for row in rows):
+            # The session is in the system virtual cluster, where the live tables of the others have no names either.
+            rows = [_name_tenant(row) if row["start_key"].startswith("/Tenant/") else row for row in rows]
         system_rows = [] if self._cluster is self._query else list(map(_name_tenant, _list_cluster(self._cluster)))
         sees_all = False
         # Other users get no names for tables on which they have no privilege.

@@ -121,6 +121,7 @@ def read_nodes(query: QueryFunction, now: datetime) -> tuple[DatabaseNode, ...]:
                 live=None if record is None else bool(record["live"]),
                 version=row["build_tag"] or "",
                 uptime=(now - started.replace(tzinfo=UTC)).total_seconds() if started else None,
+                decommissioning=record is not None and record["membership"] == "decommissioning",
             )
         )
     missing = sorted(

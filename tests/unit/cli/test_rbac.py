@@ -98,14 +98,14 @@ def test_secrets_are_readable_only_in_the_database_namespace(manifest):
 @pytest.mark.parametrize("sample", SAMPLES)
 def test_policies_of_the_user_cannot_be_created_or_deleted(manifest, sample):
     """Discovery case 1: a policy that is created again no longer belongs to the tool that deployed it."""
-    changed = writes(manifest(sample, *ALL))
+    changed = writes(manifest(sample, *ALL, outages={"shared": ["dns", "cni", "nodes"]}))
     policies = {each for each in changed if each.resource.endswith(("policies", "networksets"))}
     assert {each.namespace for each in policies if each.verb != "update"} == {"meshproof"}
     assert {each.resource for each in changed - policies if each.namespace is None} == {"nodes"}
 
 
 def test_the_outage_timer_can_only_scale(manifest):
-    timer = grants(manifest("aws-calico", *ALL), "outage-timer")
+    timer = grants(manifest("aws-calico", *ALL, outages={"shared": ["dns"]}), "outage-timer")
     assert {each.resource for each in timer} == {"deployments/scale", "statefulsets/scale"}
 
 

@@ -1,11 +1,9 @@
 """Fixtures for outage tests."""
 
 from contextlib import contextmanager
-from functools import partial
 
 import pytest
 
-from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from tests.topologies import aws_calico
 
@@ -28,7 +26,7 @@ def connect(monkeypatch):
         def connected(_handle, _error_type):
             yield double
 
-        double.items = partial(Cluster.items, double)
+        double.items = lambda path, **query: double.get(path, **query)["items"]
         monkeypatch.setattr(module, "connected", connected)
         return double
 

@@ -60,10 +60,12 @@ def test_no_pod_is_deleted_while_others_are_unready(context, nodes):
     assert "is not Ready" in refusal(context)
 
 
-def test_no_pod_is_deleted_while_another_terminates(context):
+def test_no_pod_is_deleted_while_another_terminates_or_is_missing(context):
     *others, last = context.monitor.pods()
     context.monitor.pods = lambda: [*others, replace(last, terminating=True)]
     assert "is terminating" in refusal(context)
+    context.monitor.pods = lambda: others
+    assert "2 of 3 database pods" in refusal(context)
 
 
 def test_no_pod_is_deleted_unless_all_data_keeps_its_quorum(context):

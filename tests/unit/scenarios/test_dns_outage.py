@@ -1,23 +1,29 @@
 """The disruptive DNS checks, against a model of each region's DNS servers and database pods."""
 
-from contextlib import contextmanager
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address
 from itertools import count
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from meshproof.analysis.dns.zones import shared_zone
+from meshproof.fixtures.checks import call_check
 from meshproof.kube.errors import DeadlineExceeded, ProbeError
 from meshproof.model.facts import DnsResponse, ProbeOutcome
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.provision.outages import components
+from meshproof.provision.outages import pods as target_pods
+from meshproof.provision.outages.guard import OutageSteps
 from meshproof.scenarios import dns_outage
+from meshproof.scenarios.disruptor import Disruptor
 from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.suites.dns import test_disruption as suite
+from tests.guards import local_guard
 from tests.topologies import aws_calico
 from tests.unit.scenarios.test_pod_churn import FakeMesh, pod
 
@@ -51,10 +57,14 @@ class FakeCluster:
         number = next(self._numbers)
         ready = {"phase": "Running", "podIP": f"192.0.2.{number}", "conditions": [{"type": "Ready", "status": "True"}]}
         metadata = {"namespace": namespace, "name": name, "uid": str(number), "labels": labels}
+        metadata["ownerReferences"] = [{"kind": "StatefulSet", "name": "owner", "controller": True}]
         self.pods[name] = {"metadata": metadata, "spec": {"containers": []}, "status": ready | self.replacement_status}
 
     def items(self, path, **_selectors):
         return list(self.pods.values()) if path.endswith("/pods") else []
+
+    def get(self, path, **_selectors):
+        return {"items": self.items(path), "metadata": {"resourceVersion": "1"}}
 
     def delete(self, path, **_options):
         old = self.pods[path.rpartition("/")[2]]["metadata"]
@@ -65,9 +75,9 @@ class FakeCluster:
 class Model(FakeMesh):
     """The clusters and their DNS. `before` and `after` alter the responses before and after the first change."""
 
-    fleet = SimpleNamespace(plan=PLAN)
-
-    def __init__(self):
+    def __init__(self, folder):
+        handles = tuple(ClusterHandle(region.name, "", "") for region in PLAN.regions)
+        self.fleet = Fleet(PLAN, "model", handles, frozenset({Capability.DISRUPTION}), state_dir=str(folder))
         self.changes = []
         self.before = self.after = lambda response: response
         self._clusters = {region.name: FakeCluster(region.name, self.changes) for region in PLAN.regions}
@@ -75,13 +85,12 @@ class Model(FakeMesh):
     def cluster(self, region):
         return self._clusters[region]
 
-    @contextmanager
-    def scaled_to_zero(self, _fleet, region, _namespace, deployment):
-        self.changes.append(f"{region}: stop {deployment}")
-        try:
-            yield
-        finally:
-            self.changes.append(f"{region}: start {deployment}")
+    def plan_scale_down(self, _fleet, region, _namespace, deployment):
+        return OutageSteps(
+            rollbacks=(),
+            inject=lambda: self.changes.append(f"{region}: stop {deployment}"),
+            settle=lambda: self.changes.append(f"{region}: start {deployment}"),
+        )
 
     def send_queries(self, _cluster, source, queries, **_options):
         alter = self.after if self.changes else self.before
@@ -102,15 +111,20 @@ class Model(FakeMesh):
     def run(self, check):
         pods = tuple(pod(region, f"{region}-1") for region in self._clusters)
         churn = PodChurn(self, ProbeSet("run-1", "meshproof", "", pods))
-        return check(plan=PLAN, churn=churn, nameservers=dns_outage.DnsOutage(self), evidence=Mock())
+        (declared,) = (mark.args[0] for mark in check.pytestmark if mark.name == "disruptive")
+        nameservers = dns_outage.DnsOutage(self, Disruptor(local_guard(self.fleet), self, declared, database=None))
+        inputs = {"plan": PLAN, "fleet": self.fleet, "churn": churn, "nameservers": nameservers, "evidence": Mock()}
+        return call_check(check, inputs.get)
 
 
 @pytest.fixture
-def model(monkeypatch):
-    model = Model()
+def model(monkeypatch, tmp_path):
+    model = Model(tmp_path)
     monkeypatch.setattr(dns_outage, "send_queries", model.send_queries)
-    monkeypatch.setattr(dns_outage, "deployment_scaled_to_zero", model.scaled_to_zero)
-    monkeypatch.setattr(dns_outage, "require_recreation", Mock())  # the pods of the model have no storage
+    monkeypatch.setattr(dns_outage, "plan_scale_down", model.plan_scale_down)
+    for module in (components, target_pods):
+        monkeypatch.setattr(module, "connected", lambda handle, _: nullcontext(model.cluster(handle.region)))
+    monkeypatch.setattr(target_pods, "require_recreation", Mock())  # the pods of the model have no storage
     return model
 
 
@@ -121,7 +135,7 @@ def servfail(response):
 @pytest.mark.parametrize(
     ("check", "changes"),
     [
-        (NEW_ADDRESS, [f"{FIRST}: delete cockroachdb-{PLAN.database.replicas_in(FIRST) - 1}"]),
+        (NEW_ADDRESS, [f"{FIRST}: delete cockroachdb-0"]),
         (SERVER_LOSS, [f"{LAST}: delete coredns-a"]),
         (REMOTE_OUTAGE, [f"{LAST}: stop coredns", f"{LAST}: start coredns"]),
         (RESTART, [f"{FIRST}: delete coredns-a", f"{FIRST}: delete coredns-b"]),
@@ -154,7 +168,7 @@ def test_lost_probe_pod_is_inconclusive(model, check):
 
 
 def test_stale_record_is_violated(model):
-    _, old = dns_outage.DnsOutage(model).member(FIRST)
+    _, old = dns_outage.DnsOutage(model, disruptor=None).member(FIRST)
     model.after = lambda response: replace(response, addresses=(*response.addresses, old))
     assert model.run(NEW_ADDRESS).outcome is Outcome.VIOLATED
 
@@ -191,3 +205,9 @@ def test_servers_that_do_not_become_ready_are_violated(model):
     verdict = model.run(RESTART)
     assert verdict.outcome is Outcome.VIOLATED
     assert "0 of 2 DNS servers are ready" in verdict.observed
+
+
+def test_no_database_pod_is_deleted_without_a_login(model):
+    model.fleet = replace(model.fleet, capabilities=model.fleet.capabilities | {Capability.DATABASE_WORKLOAD})
+    assert model.run(NEW_ADDRESS).observed == "needs database.access"
+    assert model.changes == []

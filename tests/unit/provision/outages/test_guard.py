@@ -130,7 +130,7 @@ CHANGES = {
     "unreachable": lambda servers, _: servers.unreachable.add(WEST),
     "does not hold": lambda servers, _: servers.leases.pop(WEST),
     "a canary fails": lambda _, run: stop_disruptions(run, "a canary fails"),
-    "NET-POD-002 violated": lambda _, run: record_violation(run, "NET-POD-002"),
+    "NET-POD-002 violated": lambda _, run: record_violation(run, "NET-POD-002", "check"),
 }
 
 

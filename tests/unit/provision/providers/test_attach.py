@@ -222,6 +222,7 @@ def test_supports_every_capability(attach: Attach, tmp_path: Path, cloud_facts: 
         probes={"capture": True, "workload_access": "listen"},
         database={"access": access},
         underlay={"cloud_facts": cloud_facts},
+        outages={"shared": ["dns", "cni", "nodes"]},
     )
     available = allow_disruption(full, "prod").effective_capabilities | attach(attached("azure-cilium")).capabilities
     available |= attach(cni={"kind": "native"}).capabilities

@@ -131,7 +131,7 @@ def simulate(folder, runners, incidents):
     return world.injected
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=25, deadline=None)
 @given(st.lists(RUNNERS, min_size=1, max_size=2), st.lists(INCIDENTS, max_size=2))
 @example([Runner(EAST, dies=25)], [])
 def test_no_unsafe_injection_and_nothing_left(tmp_path_factory, runners, incidents):

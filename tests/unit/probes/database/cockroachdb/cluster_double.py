@@ -111,6 +111,7 @@ class ClusterDouble:
         self.notice = ""
         self.licence_s = 200 * 86400
         self.virtual = False
+        self.logs_in_to_system = False
         self.system_login = True
         self.out_of_gossip: set[int] = set()
         self.split_tables: list[str] = []
@@ -283,9 +284,9 @@ class ClusterDouble:
         for each in self.ranges:
             row = self._row(each)[:4] + self._replicas(each)
             if self.virtual and each.number > 10:
-                names = (None, None) if client.options else row[2:4]
+                names = (None, None) if client.options or self.logs_in_to_system else row[2:4]
                 row = (row[0], f"/Tenant/3{row[1]}", *names, *row[4:])
-            elif self.virtual and not client.options:
+            elif self.virtual and not (client.options or self.logs_in_to_system):
                 continue
             rows.append(row)
             if row[3] == "ledger":  # several small tables share a range
@@ -369,7 +370,7 @@ class ClusterDouble:
     def _storage(self, client: Client) -> None:
         """Reject a query about nodes or stores in a virtual cluster."""
         self._internal(client)
-        if self.virtual and not client.options:
+        if self.virtual and not (client.options or self.logs_in_to_system):
             raise SqlError("0A000", "operation is unsupported within a virtual cluster")
 
     def _gateway(self, region: str) -> Node:

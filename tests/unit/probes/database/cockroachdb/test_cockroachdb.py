@@ -514,6 +514,20 @@ class TestRangeListings:
         cluster.ranges[-1].voters = (1, 2, 3)
         assert lost_with(plan, database, "us-east-1").databases == ("shop", "system")
 
+    def test_tables_of_another_virtual_cluster_are_not_dropped(self, cluster, database, plan):
+        cluster.virtual = cluster.logs_in_to_system = True
+        cluster.ranges[-1].voters = (1, 2, 3)
+        assert outcomes(plan, database.observe())["DB-FORM-014"] is not Outcome.MET
+        assert lost_with(plan, database, "us-east-1").databases == ("virtual-cluster-3",)
+
+    def test_decommissioning_node_is_unhealthy(self, cluster, database):
+        cluster.nodes[-1].membership = "decommissioning"
+        assert database.unhealthy_reason() == "node 9 is decommissioning"
+
+    def test_live_node_that_is_not_ready_is_unhealthy(self, cluster, database):
+        cluster.nodes[-1].ready = 503
+        assert database.unhealthy_reason().endswith("is not ready")
+
     def test_placement_without_the_liveness_range_is_unknown(self, cluster, database, plan):
         cluster.virtual, cluster.system_login = True, False
         assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.INCONCLUSIVE
