@@ -246,8 +246,8 @@ class CockroachDB:
         for node in nodes:
             if node.decommissioning:
                 return f"node {node.name} is decommissioning"
-        # Where no endpoint of a region answers, the HTTP port is closed to the runner.
-        answering = {member.region for member, status in replies if status is not None}
+        # If no pod of a region is ready, the runner may not reach the HTTP port. The pods' Ready condition then tells.
+        answering = {member.region for member, status in replies if status == console.OK}
         for member, status in replies:
             if status != console.OK and member.region in answering:
                 return f"{member} is not ready"

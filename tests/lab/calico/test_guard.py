@@ -22,12 +22,15 @@ pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(300)]
 
 
 @pytest.fixture
-def attached(lab, tmp_path):
+def attached(lab, fleet, tmp_path):
     """Return a function that writes the lab's file without its provider, and with this `outages` section."""
 
     def write(**outages):
         data = yaml.safe_load(lab.folder.environment.read_text())
         del data["provider"]
+        data["database"]["access"] = {
+            key: getattr(fleet.database, key) for key in ("user", "ca_file", "certificate", "key")
+        }
         path = tmp_path / "attached.yaml"
         path.write_text(yaml.safe_dump(data | {"outages": outages}))
         return str(path)

@@ -115,7 +115,7 @@ OWN_WRITES = {
     "meshproof/cli/commands/access.py": {"_request_token"},
     "meshproof/gathering/dry_run.py": {"check_admission"},
     "meshproof/scenarios/pod_churn.py": {"stop", "start"},
-    "probes/database/tunnel.py": {"_start_relay"},
+    "probes/database/tunnel.py": {"_exec_in_next_pod"},
     "probes/observers/calico/federation.py": {"_is_allowed"},
     "probes/observers/control_plane/global_service.py": {"create_global_service", "delete_global_service"},
     "probes/observers/policy/kinds.py": {"_dry_run"},
@@ -126,7 +126,8 @@ OWN_WRITES = {
     "probes/runtime/agent_client.py": {"run_agent"},
     "probes/runtime/deploy.py": {"remove", "delete_expired", "create"},
     "probes/runtime/namespace.py": {"ensure_namespace", "release_namespace"},
-    "probes/runtime/rbac.py": {"apply"},
+    "probes/runtime/rbac.py": {"apply", "apply_network_policies", "_replace_policy"},
+    "probes/runtime/replacement.py": {"_place"},
     "suites/control_plane/test_remote_clusters.py": {"test_deleted_backend_is_withdrawn"},
 }
 """The functions outside provision/ that write to a cluster. Each changes only meshproof's own objects, or nothing."""

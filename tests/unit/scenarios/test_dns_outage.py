@@ -78,6 +78,7 @@ class Model(FakeMesh):
     def __init__(self, folder):
         handles = tuple(ClusterHandle(region.name, "", "") for region in PLAN.regions)
         self.fleet = Fleet(PLAN, "model", handles, frozenset({Capability.DISRUPTION}), state_dir=str(folder))
+        self.regions = [region.name for region in PLAN.regions]
         self.changes = []
         self.before = self.after = lambda response: response
         self._clusters = {region.name: FakeCluster(region.name, self.changes) for region in PLAN.regions}
