@@ -6,8 +6,8 @@ from pathlib import Path
 from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import Run
 
-_STOP = ".stop"
-_VIOLATIONS = ".violations"
+_STOP = "stop-reason.txt"
+_VIOLATIONS = "violations"
 
 
 def stop_disruptions(run: Run, reason: str) -> None:

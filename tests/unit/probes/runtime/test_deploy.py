@@ -329,8 +329,9 @@ def test_refuses_labels_that_a_service_selects(mesh, cluster, calico_pods):
 def test_disruption_permissions_are_conditional(make_mesh, cluster, calico_pods):
     cluster.denied_in.add(("delete", "pods", "kube-system"))
     preflight.check(make_mesh(cluster))
+    preflight.check(make_mesh(cluster, capabilities=(Capability.DISRUPTION,)))
     with pytest.raises(MissingPermissions, match="delete pods in namespace kube-system"):
-        preflight.check(make_mesh(cluster, capabilities=(Capability.DISRUPTION,)))
+        preflight.check(make_mesh(cluster, capabilities=(Capability.DISRUPTION, Capability.DNS_DISRUPTION)))
 
 
 def test_preflight_checks_configured_cni(make_mesh, cluster):
