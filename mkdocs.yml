@@ -38,6 +38,7 @@ nav:
       - guides/native-routing.md
       - guides/cni-variants.md
       - guides/outages.md
+      - guides/watch.md
       - guides/own-checks.md
       - guides/policy-lint.md
       - guides/provisioning.md

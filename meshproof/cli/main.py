@@ -31,6 +31,7 @@ COMMANDS = {
         "doctor": "Check access to the clusters, and show what a run would test.",
         "outage": "Show the outages that a run would inject, and their predicted impact.",
         "run": "Verify an environment and write the reports.",
+        "watch": "Measure downtime and data loss during a change that you make.",
         "probe": "Test one connection, and name the layer in which it fails.",
         "replay": "Evaluate a recording again, without a cluster.",
         "demo": "Show the reports for a recording of a broken mesh.",

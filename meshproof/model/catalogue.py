@@ -219,6 +219,11 @@ def load_catalogue(suites: Path = SUITES) -> Catalogue:
     return _load(suites.resolve(), added_suites())
 
 
+def load_area(path: Path) -> tuple[Requirement, ...]:
+    """Read requirements that no run selects, and that have no causal links. Raises CatalogueError."""
+    return tuple(_read_area(path, commands={}))
+
+
 @cache
 def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
     with _error_context(path := suites / "catalogue.yaml"):

@@ -88,7 +88,8 @@ def _parse_address(value: Any) -> IPv4Address:
         raise InvalidValueError("is not an IPv4 address", "four octets from 0 to 255, like 172.20.0.10") from None
 
 
-def _parse_duration(value: Any) -> timedelta:
+def parse_duration(value: Any) -> timedelta:
+    """Parse the file's notation, such as 1m30s. Raises InvalidValueError."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         raise InvalidValueError("has no unit", f"a number with ms, s, m, h or d, like {value}s")
     if not isinstance(value, str) or not re.fullmatch(_DURATION, value):
@@ -265,7 +266,7 @@ def _parse_price(value: Any) -> float:
 
 
 def _parse_soak(value: Any) -> timedelta:
-    if (soak := _parse_duration(value)) > timedelta(minutes=45):
+    if (soak := parse_duration(value)) > timedelta(minutes=45):
         raise InvalidValueError("is too long", "at most 45m, because the probe pods exit after an hour")
     return soak
 
@@ -353,7 +354,7 @@ OptionalCidrs = Annotated[
 Address = Annotated[IPv4Address, Notation(_parse_address)]
 Ipv6Cidr = Annotated[IPv6Network, Notation(_parse_ipv6_cidr)]
 _DURATION_SCHEMA = {"type": "string", "pattern": _DURATION}
-Duration = Annotated[timedelta, Notation(_parse_duration, serialize_duration, _DURATION_SCHEMA)]
+Duration = Annotated[timedelta, Notation(parse_duration, serialize_duration, _DURATION_SCHEMA)]
 Soak = Annotated[timedelta, Notation(_parse_soak, serialize_duration, _DURATION_SCHEMA)]
 FilePath = Annotated[Path, _InFolder()]
 SourceCidr = Annotated[IPv4Network, Notation(_parse_source_cidr)]

@@ -21,6 +21,9 @@ from meshproof.storage.run_folder import Run
 REPORTS = "survival"
 """The subdirectory of a run that holds the timelines and tables."""
 
+WATCHED = "watched"
+"""The mode, in compliance.json, of a record for which nothing was injected."""
+
 HEADER = (
     *("number", "client", "region", "op_type", "key", "value"),
     *("invoked_s", "completed_s", "result", "node", "code", "message"),
@@ -95,13 +98,14 @@ def survival_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
 
 
 def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
-    rows, survivors = downtime_rows(plan, outage), surviving_regions(plan, outage)
+    rows = downtime_rows(plan, outage) if outage.engine else ()
+    survivors = surviving_regions(plan, outage)
     parts = measure_data(outage, outage.operations + outage.canaries, survivors)
     worst = {x.data: _rounded(x.downtime) for x in sorted(parts, key=lambda x: x.downtime)}
     totals = unavailable_ranges(outage.ranges, survivors, outage.origin, outage.origin + outage.seconds)
     return {
         "name": outage.name,
-        "mode": outage.mode.value,
+        "mode": WATCHED if outage.watched else outage.mode.value,
         "lost": list(outage.regions),
         "primary": outage.primary or None,
         "database": f"{outage.engine} {outage.version}".strip(),

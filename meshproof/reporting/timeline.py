@@ -52,10 +52,12 @@ def draw_timeline(plan: Plan, outage: Outage) -> str:
     """Return the timeline as an SVG document. Times are seconds since fault injection."""
     with style.context(["default", _STYLE]):
         timeline = _Timeline(outage)
-        timeline.add_operations(plan)
+        if outage.engine:
+            timeline.add_operations(plan)
         for heading, lanes in _state_lanes(outage).items():
             timeline.add_states(heading, lanes)
-        timeline.add_milestones()
+        if outage.regions:
+            timeline.add_milestones()
         return timeline.svg()
 
 
@@ -130,7 +132,8 @@ class _Timeline:
         """Mark the milestones and shade the duration of the fault."""
         times = {event.milestone: event.at - self.origin for event in self.outage.events}
         self.axes.axvspan(0, times.get(Milestone.HEALING, self.last), facecolor="#f0f1f3", zorder=0)
-        for line, (milestone, name) in enumerate(MILESTONES.items(), -len(MILESTONES)):
+        names = MILESTONES | ({Milestone.INJECTING: "loss began"} if self.outage.watched else {})
+        for line, (milestone, name) in enumerate(names.items(), -len(names)):
             if (at := times.get(milestone)) is not None:
                 self.axes.plot([at, at], [line, self.y + 0.5], ":", color=MUTED, linewidth=0.8, clip_on=False)
                 self.axes.text(at, line + 0.7, f"\N{NBSP}{name}" + (f", {at:.1f} s" if at else ""))

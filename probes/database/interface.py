@@ -95,8 +95,10 @@ class DatabaseAdapter(Protocol):
         Failed queries become gaps; unlisted pods raise ProbeError.
         """
 
-    def prepare(self) -> str:
+    def prepare(self, *, indexed: bool = False) -> str:
         """Create fresh workload tables in a dedicated database that is configured to survive a region failure.
+
+        With `indexed`, reading a ledger does not scan the others, which matters after hours.
 
         Returns:
             A warning for the report if it might not survive one, or "".

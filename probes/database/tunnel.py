@@ -72,6 +72,13 @@ class Tunnels:
             ]
         map_concurrently(_Tunnel.check, tunnels)
 
+    def use(self, probe_set: ProbeSet) -> None:
+        """Connect through these pods from now on. Connections through any other pod are closed."""
+        with self._lock:
+            self._probe_set = probe_set
+            for region, tunnel in self._tunnels.items():
+                tunnel.use([pod for pod in probe_set.clients() if pod.region == region])
+
     def _tunnel(self, region: str) -> _Tunnel:
         if region not in self._tunnels:
             pods = [pod for pod in self._probe_set.clients() if pod.region == region]
@@ -109,6 +116,7 @@ class _Tunnel(threading.Thread):
         self._region = region
         self._absence = absence
         self._pods = deque(pods)
+        self._relay_pod: ProbePod | None = None
         self._listeners: dict[TunnelTarget, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
         self._clients: dict[int, tuple[TunnelTarget, socket.socket]] = {}
@@ -125,6 +133,12 @@ class _Tunnel(threading.Thread):
             self._listeners[target] = listener
             self._selector.register(listener, selectors.EVENT_READ, target)
         return LOOPBACK, int(self._listeners[target].getsockname()[1])
+
+    def use(self, pods: list[ProbePod]) -> None:
+        """Replace the pods. The stream to a pod whose node has failed would not end by itself."""
+        self._pods = deque(pods)
+        if (stream := self._stream) and self._relay_pod not in pods:
+            stream.abort()
 
     def check(self) -> str:
         """Return this tunnel's failure, or "". The control is a connection to port 0, which a live relay refuses."""
@@ -240,13 +254,13 @@ class _Tunnel(threading.Thread):
     def _exec_in_next_pod(self) -> ExecStream:
         """Take the region's pods in turn, and give up those that are gone."""
         command = [*COMMAND, f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
-        while self._pods:
-            pod = self._pods[0]
-            self._pods.rotate(-1)
+        while pods := self._pods:  # another thread may replace it
+            self._relay_pod = pod = pods[0]
+            pods.rotate(-1)
             try:
                 return self._clusters.cluster(self._region).start(pod.namespace, pod.name, command)
             except PodGone as error:
-                self._pods.remove(pod)
+                pods.remove(pod)
                 self._absence = str(error)
         raise ProbeError(self._absence)
 

@@ -11,6 +11,7 @@ from meshproof.model.facts.operation import OperationType
 ADMIN_DATABASE = "postgres"
 """Exists by default in both engines."""
 
+LEDGER_INDEX = "CREATE INDEX ON ledger (name, entry)"
 TABLES = (
     "CREATE TABLE ledger (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text NOT NULL, entry bigint NOT NULL)",
     "CREATE TABLE register (name text PRIMARY KEY, value bigint NOT NULL)",

@@ -1,7 +1,7 @@
 """Replace the probe pods that were evicted, preempted or restarted, and follow the nodes as they come and go."""
 
 import secrets
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -28,7 +28,9 @@ class _Placement:
     gaps: list[Gap] = field(default_factory=list)
 
 
-def replace_lost_pods(clusters: Clusters, probe_set: ProbeSet, *, redeploy: bool = False) -> ProbeSet:
+def replace_lost_pods(
+    clusters: Clusters, probe_set: ProbeSet, *, redeploy: bool = False, avoid: Container[str] = ()
+) -> ProbeSet:
     """Return the set with a successor for each lost pod, and without the nodes that are gone.
 
     A successor that does not start becomes a gap. A cluster that cannot be read keeps its pods.
@@ -38,10 +40,13 @@ def replace_lost_pods(clusters: Clusters, probe_set: ProbeSet, *, redeploy: bool
         probe_set: a set that is ready.
         redeploy: also try the nodes again on which a pod has failed to start, and replace the hostNetwork pods of nodes
             to which a workload has moved. That can take long, and interrupts measurements.
+        avoid: the names of nodes that are to have no pods.
     """
     pods: list[ProbePod] = []
     gaps: list[Gap] = []
-    for region, placement in clusters.each_region(partial(_place, clusters.fleet, probe_set, redeploy=redeploy)):
+    for region, placement in clusters.each_region(
+        partial(_place, clusters.fleet, probe_set, redeploy=redeploy, avoid=avoid)
+    ):
         if isinstance(placement, ProbeError):
             pods += (pod for pod in probe_set.pods if pod.region == region)
             gaps += (gap for gap in probe_set.gaps if gap.region == region)
@@ -53,14 +58,20 @@ def replace_lost_pods(clusters: Clusters, probe_set: ProbeSet, *, redeploy: bool
     return deploy.start_pods(clusters, deploy.create_pods(clusters, planned, ttl))
 
 
-def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: bool) -> _Placement:
+def intact_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> list[ProbePod]:
+    """Return those pods of a cluster that need no successor. Raises ProbeError."""
+    listed = _list_probe_pods(fleet, probe_set, cluster)
+    return [pod for pod in probe_set.pods if pod.region == cluster.region and _is_intact(pod, listed.get(pod.name))]
+
+
+def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: bool, avoid: Container[str]) -> _Placement:
     region = cluster.region
     prepared = deploy.prepare_cluster(fleet, cluster)
     listed = _list_probe_pods(fleet, probe_set, cluster)
     intact = [pod for pod in probe_set.pods if pod.region == region and _is_intact(pod, listed.get(pod.name))]
     placement = _Placement(gaps=list(prepared.gaps))
     for node in prepared.nodes:
-        if (region, node) in probe_set.full_nodes:
+        if (region, node) in probe_set.full_nodes or node in avoid:
             continue
         existing = [pod for pod in intact if pod.node == node]
         failures = [gap for gap in probe_set.gaps if gap.region == region and gap.node == node]

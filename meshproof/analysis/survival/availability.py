@@ -123,11 +123,13 @@ def _longest_table_downtime(outage: Outage, region: str, since: float, until: fl
 
 def longest_downtime(outage: Outage, operations: Sequence[Operation], since: float, until: float) -> float:
     """Return the longest stall or interruption (s) in a window of one client's operations, sorted by completion."""
-    interruptions = _interruptions(outage, operations, since, until)
+    interruptions = client_interruptions(outage, operations, since, until)
     return max([longest_stall(operations, since, until), *(each.seconds for each in interruptions)])
 
 
-def _interruptions(outage: Outage, operations: Sequence[Operation], since: float, until: float) -> list[Interruption]:
+def client_interruptions(
+    outage: Outage, operations: Sequence[Operation], since: float, until: float
+) -> list[Interruption]:
     """Find one client's interruptions. Its pace in the baseline determines what is a stall."""
     # A refusal is no effect of the fault, and must not turn the service between two of them into downtime.
     responses = [op.completed for op in operations if not is_error(op) or refusal_of(op)]
@@ -192,7 +194,7 @@ def _measure_client(
     if longest is None:
         return None
     injected, healing = outage.times(Milestone.INJECTING, until)
-    interruptions = _interruptions(outage, operations, min(injected, longest.since), healing)
+    interruptions = client_interruptions(outage, operations, min(injected, longest.since), healing)
     if not interruptions:
         return longest
     end = interruptions[-1].until

@@ -171,7 +171,9 @@ def untested_regions(plan: Plan, outages: Sequence[Outage]) -> list[str]:
     """Return a remark that names the regions that none of the outages hit, if there are any."""
     lost = {region for outage in outages for region in outage.regions}
     missing = [region.name for region in plan.regions if region.name not in lost]
-    return [f"the loss of {format_list(missing)} was not tested: it needs --outages all"] if missing and outages else []
+    if not missing or all(outage.watched for outage in outages):
+        return []
+    return [f"the loss of {format_list(missing)} was not tested: it needs --outages all"]
 
 
 def check_durability(plan: Plan, outages: Sequence[Outage]) -> Verdict:
@@ -189,7 +191,7 @@ def check_durability(plan: Plan, outages: Sequence[Outage]) -> Verdict:
             gaps.append(
                 Finding(outage.about(), f"at least {MIN_ACKS} writes", f"only {len(writes)} writes acknowledged")
             )
-        acknowledged += len(writes)
+        acknowledged += outage.checked.acknowledged if outage.checked else len(writes)
     indeterminate = sum(op.result is OperationResult.UNKNOWN for outage in outages for op in outage.operations)
     return conclude_outages(
         expected="No acknowledged write is lost (RPO 0), and the history has no consistency anomaly",
@@ -213,7 +215,7 @@ def history_findings(
     violations: list[Finding] = []
     gaps: list[Finding] = []
     for outage in outages:
-        for anomaly in check_history(outage.operations, _finals_of(outage, outages)):
+        for anomaly in _anomalies(outage, outages):
             if only is not None and anomaly.kind not in only:
                 continue
             finding = Finding(
@@ -221,6 +223,12 @@ def history_findings(
             )
             (gaps if anomaly.kind is AnomalyKind.UNDECIDED else violations).append(finding)
     return violations, gaps
+
+
+def _anomalies(outage: Outage, outages: Sequence[Outage]) -> Sequence[Anomaly]:
+    if outage.checked:
+        return [Anomaly(AnomalyKind(kind), (), text, times=None) for kind, text in outage.checked.anomalies]
+    return check_history(outage.operations, _finals_of(outage, outages))
 
 
 def _finals_of(outage: Outage, outages: Sequence[Outage]) -> list[Operation]:

@@ -153,6 +153,21 @@ class PodTermination:
 
 
 @dataclass(frozen=True)
+class CheckedHistory:
+    """The result for a history that was checked in parts, because it is too long to keep.
+
+    Attributes:
+        acknowledged: the number of acknowledged writes.
+        indeterminate: the number of indeterminate operations.
+        anomalies: the value of the `AnomalyKind`, and the explanation.
+    """
+
+    acknowledged: int = 0
+    indeterminate: int = 0
+    anomalies: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True)
 class Outage(FactFamily):
     """The record of one outage.
 
@@ -171,6 +186,8 @@ class Outage(FactFamily):
         remarks: notes shown below the timeline.
         impact: the prediction made just before the fault; None in older recordings.
         canaries: the history of the queries in `database.canaries`.
+        watched: nothing was injected. The mode and the milestones are inferred, and `regions` may be empty.
+        checked: if set, it replaces the check of `operations`, which then lack their outputs.
     """
 
     name: str
@@ -198,6 +215,8 @@ class Outage(FactFamily):
     impact: Impact | None = None
     ranges: tuple[RangeSample, ...] = ()
     canaries: tuple[Operation, ...] = ()
+    watched: bool = False
+    checked: CheckedHistory | None = None
 
     def about(self, detail: str = "", *, anomaly: str = "") -> Subject:
         """Return the subject "NAME", "NAME: DETAIL" or "NAME: ANOMALY", which refers to the outage and its regions."""

@@ -12,6 +12,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.reporting.html.matrices import Cell
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, OutageEntry
+from meshproof.reporting.outages import WATCHED
 
 DURABILITY = "DB-SURV-005"
 REJOIN = "DB-SURV-004"
@@ -62,13 +63,19 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
     for outage in sorted(run.compliance.outages, key=rank, reverse=True):
         timeline = _timeline(run, outage)
         size += len(timeline)
-        title = TITLES[OutageMode(outage.mode)].format(format_list(outage.lost))
+        title = _title(outage)
         embedded = timeline if size <= MAX_EMBEDDED_BYTES else ""
         rto = _rto(outage)
         if rto and rto.status == "ok" and _verdicts_about(run.compliance, outage, FAILOVER):
             rto = replace(rto, status="neutral")  # as after a partition that leaked
         rows.append(OutageRow(outage, title, rto, _rpo(run.compliance, outage), _rejoin(run, outage), embedded))
     return rows
+
+
+def _title(outage: OutageEntry) -> str:
+    if outage.mode == WATCHED:
+        return f"Observed loss of {format_list(outage.lost)}" if outage.lost else "Watched period"
+    return TITLES[OutageMode(outage.mode)].format(format_list(outage.lost))
 
 
 def _verdicts_about(compliance: Compliance, outage: OutageEntry, ids: Collection[str]) -> set[Outcome]:
@@ -78,6 +85,8 @@ def _verdicts_about(compliance: Compliance, outage: OutageEntry, ids: Collection
 
 
 def _rejoin(run: FinishedRun, outage: OutageEntry) -> Cell:
+    if not outage.lost:
+        return Cell("neutral", "not applicable")
     violated = Outcome.VIOLATED in _verdicts_about(run.compliance, outage, [REJOIN])
     if outage.rejoined_s is None:
         return Cell("failed", "not reached") if violated else Cell("unknown", "not observed")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from meshproof.analysis.dns.zones import headless_name
+from meshproof.analysis.dns.zones import domain_owner, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import database_container, is_member
@@ -15,7 +15,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import covers
 from meshproof.model.facts import DatabasePod, DnsSample, Gap, PathSample, RangeSample, ReadinessSample, RouteSample
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.plan import DATABASE, Cni, PolicyPlan, RegionPlan
+from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan, RegionPlan
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
 from meshproof.probes.observers.dns.service import DNS_PORT
@@ -72,7 +72,7 @@ class ProbeMonitor:
     Sampling errors never abort an experiment.
     """
 
-    def __init__(self, clusters: Clusters, probe_set: ProbeSet, database: DatabaseAdapter) -> None:
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet, database: DatabaseAdapter | None) -> None:
         self._clusters = clusters
         self._database = database
         self.use(probe_set)
@@ -87,10 +87,10 @@ class ProbeMonitor:
         hosts = () if self._clusters.fleet.plan.vpc_routes_pods else probe_set.on_hosts()
         self._hosts = {pod.region: pod for pod in reversed(hosts)}
 
-    def start(self) -> MonitorSamples:
-        """Start sampling into the returned object."""
+    def start(self, samples: MonitorSamples | None = None) -> MonitorSamples:
+        """Start sampling into the returned object, which is new unless given."""
         self._stopped.clear()
-        self._samples = MonitorSamples()
+        self._samples = samples or MonitorSamples()
         tasks: list[tuple[str, tuple[str, ...], Callable[[str], None]]] = [
             *((region, ("paths", "names"), self._watch) for region in self._pods),
             *((region, ("routes",), self._repeat(self._sample_routes, ROUTES_INTERVAL)) for region in self._hosts),
@@ -105,11 +105,11 @@ class ProbeMonitor:
             thread.start()
         return self._samples
 
-    def stop(self) -> None:
-        """Stop sampling. Idempotent."""
+    def stop(self, timeout: float | None = None) -> None:
+        """Stop sampling, and wait at most `timeout` (s) for each thread. Idempotent."""
         self._stopped.set()
         for thread in self._threads:
-            thread.join()
+            thread.join(timeout)
 
     def pods(self) -> tuple[DatabasePod, ...]:
         """List the database pods. Raises ProbeError."""
@@ -181,10 +181,12 @@ class ProbeMonitor:
         return sample_and_wait
 
     def _sample_readiness(self, region: str) -> None:
-        self._samples.readiness.extend(self._database.sample_readiness(region))
+        if self._database:
+            self._samples.readiness.extend(self._database.sample_readiness(region))
 
     def _sample_ranges(self, region: str) -> None:
-        self._samples.ranges.extend(self._database.sample_ranges(region))
+        if self._database:
+            self._samples.ranges.extend(self._database.sample_ranges(region))
 
     def _sample_routes(self, region: str) -> None:
         plan = self._clusters.fleet.plan
@@ -203,7 +205,7 @@ class ProbeMonitor:
         plan, pod = self._clusters.fleet.plan, self._pods[region]
         targets = [pod for other, pod in self._pods.items() if other != region]
         server = str(plan.region(region).resolver)
-        names = {other.name: headless_name(plan, other.name) for other in plan.regions}
+        names = _dns_names(plan, region)
         operation = ops.watch(
             targets=[pod.control for pod in targets],
             interval=CONNECT_INTERVAL.total_seconds(),
@@ -215,6 +217,15 @@ class ProbeMonitor:
         run_agent(
             self._clusters.cluster(region), pod.namespace, pod.name, [operation], within=WATCH_TIMEOUT, on_stdout=parser
         )
+
+
+def _dns_names(plan: Plan, region: str) -> dict[str, str]:
+    """Return the names that a region resolves, by the region that serves them."""
+    if plan.database:
+        return {each.name: headless_name(plan, each.name) for each in plan.regions}
+    zones = {other.name: zone_of(plan, other.name) for other in plan.others(region)}
+    remote = {name: zone for name, zone in zones.items() if domain_owner(plan, zone) == name}
+    return {region: f"kubernetes.default.svc.{plan.region(region).cluster_domain}", **remote}
 
 
 class WatchParser:

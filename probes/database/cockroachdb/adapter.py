@@ -43,7 +43,7 @@ from meshproof.probes.database.cockroachdb.statements import QueryFunction, loca
 from meshproof.probes.database.interface import DatabaseError, Dialer, EngineTimings, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from meshproof.probes.database.workload import TABLES
+from meshproof.probes.database.workload import LEDGER_INDEX, TABLES
 
 T = TypeVar("T")
 
@@ -137,11 +137,11 @@ class CockroachDB:
             errors.append(SessionError(f"{host}: served by node {session.node}, whose locality is not {region}"))
         raise errors[0]
 
-    def prepare(self) -> str:
+    def prepare(self, *, indexed: bool = False) -> str:
         """Recreate the workload database, give each table a range of its own, and wait for up-replication."""
         goal_error, remarks = self._recreate_database(), []
         with closing(self._any_session(self.database)) as session:
-            for table in TABLES:
+            for table in (*TABLES, LEDGER_INDEX) if indexed else TABLES:
                 session.query(table, within=DDL_TIMEOUT)
             try:
                 for table in TABLE_OPERATIONS:

@@ -14,7 +14,7 @@ from meshproof.probes.database.interface import DatabaseError, EngineTimings
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
 from meshproof.probes.database.postgresql.observation import observe, read_placement
-from meshproof.probes.database.workload import TABLES
+from meshproof.probes.database.workload import LEDGER_INDEX, TABLES
 
 ELECTION_S, SETTLE_S = 15.0, 60.0
 """Seconds allowed for the election after twice the leader TTL, and then for all standbys to resume streaming."""
@@ -45,12 +45,12 @@ class PostgreSQL(PatroniClient):
         self.members.refresh()
         return read_placement(self)
 
-    def prepare(self) -> str:
+    def prepare(self, *, indexed: bool = False) -> str:
         """Recreate the workload tables."""
         self._ensure_database()
         with self.primary_session(self.database) as session:
             session.query(f"DROP TABLE IF EXISTS {', '.join(TABLE_OPERATIONS)}", within=DDL_TIMEOUT)
-            for table in TABLES:
+            for table in (*TABLES, LEDGER_INDEX) if indexed else TABLES:
                 session.query(table, within=DDL_TIMEOUT)
         return ""
 

@@ -175,7 +175,7 @@ class Model(CockroachDB):
             raise SessionError(f"{host}: no connection within {within.total_seconds():.1f} s")
         return Session(self, region, node)
 
-    def prepare(self):
+    def prepare(self, indexed=False):
         self.tables = defaultdict(list)
         return "no survival goal is set" if "no goal" in self.defects else ""
 

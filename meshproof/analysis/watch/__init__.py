@@ -1,0 +1,1 @@
+"""Evaluate what `meshproof watch` observed."""

@@ -1,0 +1,172 @@
+"""Add up the downtime of SQL, TCP and DNS over the records of a watch, in constant space."""
+
+import math
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from itertools import groupby, pairwise, product
+from typing import NamedTuple
+
+from meshproof.analysis.survival import availability
+from meshproof.analysis.survival.interruptions import find_interruptions
+from meshproof.analysis.survival.network import DEFINITIVE_RCODES
+from meshproof.analysis.watch.loss import Interval, is_within, overlap
+from meshproof.model.facts import Milestone, Outage
+from meshproof.model.facts.operation import Operation
+from meshproof.model.formatting import grouped
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import RegionRef
+
+
+class Service(str, Enum):
+    """What is watched from each region."""
+
+    SQL = "SQL"
+    TCP = "TCP"
+    DNS = "DNS"
+
+
+class Attempt(NamedTuple):
+    """An operation or a probe, and the time of its result."""
+
+    at: float
+    ok: bool
+
+
+@dataclass(frozen=True)
+class Series:
+    """The attempts from `region` at one table, canary or remote region, in order."""
+
+    service: Service
+    subject: str
+    region: str
+    remote: str
+    attempts: Sequence[Attempt]
+    operations: Sequence[Operation] = ()
+
+
+@dataclass
+class Total:
+    """One series over the whole watch.
+
+    Attributes:
+        downtime: the longest (s).
+        began: when that began (Unix time).
+        failing: whether its last two attempts failed.
+        refusal: why the server refused an operation, or "".
+    """
+
+    attempts: int = 0
+    failures: int = 0
+    downtime: float = 0.0
+    began: float = 0.0
+    failing: bool = False
+    refusal: str = ""
+
+
+@dataclass
+class Totals:
+    """The totals by service and subject, and by region the longest time (s) for which it was not observed."""
+
+    series: dict[Service, dict[str, Total]] = field(default_factory=lambda: {each: {} for each in Service})
+    unobserved: dict[str, float] = field(default_factory=dict)
+
+    def add(self, plan: Plan, record: Outage, since: float, replacements: Mapping[str, Sequence[Interval]]) -> float:
+        """Add a record from `since` on, except the `replacements` of probe pods. Return its longest downtime (s)."""
+        lost = {region.name: _expected_downtime(plan, record, region.name) for region in plan.regions}
+        silent = {region: _silent_intervals(record, region, since) for region in lost}
+        for region in lost:
+            slow = (each for each in replacements[region] if each[1] - each[0] > plan.budgets.rto.total_seconds())
+            for start, end in (*silent[region], *slow):
+                if (seconds := end - start - overlap((start, end), lost[region])) > availability.MAX_SILENCE_S:
+                    self.unobserved[region] = max(seconds, self.unobserved.get(region, 0.0))
+        longest = 0.0
+        for series in series_of(plan, record):
+            excused = [*lost[series.region], *lost[series.remote], *silent[series.region], *replacements[series.region]]
+            if series.service is Service.TCP:
+                excused += replacements[series.remote]
+            longest = max(longest, self._add_series(record, series, since, excused))
+        return longest
+
+    def _add_series(self, record: Outage, series: Series, since: float, excused: Sequence[Interval]) -> float:
+        total = self.series[series.service].setdefault(series.subject, Total())
+        counted = [each for each in series.attempts if each.at >= since and not is_within(each.at, excused)]
+        total.attempts += len(counted)
+        total.failures += sum(not each.ok for each in counted)
+        total.failing = not any(each.ok or is_within(each.at, excused) for each in series.attempts[-2:])
+        errors = filter(availability.is_error, series.operations)
+        total.refusal = next(filter(None, map(availability.refusal_of, errors)), total.refusal)
+        longest = 0.0
+        for start, end in _down_intervals(record, series, counted, since):
+            longest = max(longest, end - start - overlap((start, end), excused))
+            if longest > total.downtime:
+                total.downtime = longest
+                total.began = record.wall + start - record.origin
+        return longest
+
+
+def series_of(plan: Plan, record: Outage) -> Iterator[Series]:
+    """Yield every series that has an attempt."""
+    for region in (each.name for each in plan.regions):
+        tables = availability.by_data((*record.operations, *record.canaries), region)
+        for name, work in product(tables, availability.AccessType):
+            if operations := availability.select_operations(tables[name], region, work):
+                attempts = [Attempt(op.completed, not availability.is_error(op)) for op in operations]
+                subject = f"{work.value} of {name} in " + RegionRef(region)
+                yield Series(Service.SQL, subject, region, region, attempts, operations)
+    paths = (((path.source, path.target), Attempt(path.at, path.answered)) for path in record.paths)
+    yield from _network_series(Service.TCP, paths)
+    yield from _network_series(Service.DNS, _dns_attempts(plan, record))
+
+
+def _network_series(service: Service, attempts: Iterable[tuple[tuple[str, str], Attempt]]) -> Iterator[Series]:
+    for (region, remote), own in grouped(attempts).items():
+        subject = f"{service.value} " + RegionRef(region) + " -> " + RegionRef(remote)
+        yield Series(service, subject, region, remote, sorted(own))
+
+
+def _dns_attempts(plan: Plan, record: Outage) -> Iterator[tuple[tuple[str, str], Attempt]]:
+    """An answer without addresses is right if the database's own region has none either, allowing for caches."""
+    margin = plan.budgets.dns_change.total_seconds()
+    local = (each for each in record.names if each.region == each.remote)
+    empty = grouped(sorted((each.region, each.at) for each in local if not each.addresses))
+    for sample in record.names:
+        times = empty.get(sample.remote, [])
+        has_no_pods = bisect_left(times, sample.at - margin) < bisect_left(times, sample.at + margin)
+        rightly_empty = sample.code in DEFINITIVE_RCODES and (has_no_pods or plan.database is None)
+        yield (sample.region, sample.remote), Attempt(sample.at, sample.addresses > 0 or rightly_empty)
+
+
+def _down_intervals(record: Outage, series: Series, attempts: Sequence[Attempt], since: float) -> Iterator[Interval]:
+    """Yield the interruptions, and what is too short for one but can exceed a budget: slow or consecutive failures."""
+    (end,) = record.times(Milestone.ENDED)
+    refused = {op.completed for op in series.operations if op.code and availability.refusal_of(op)}
+    if series.operations:
+        found = availability.client_interruptions(record, series.operations, since, end)
+        yield from ((op.invoked, op.completed) for op in series.operations if op.invoked >= since)
+    else:
+        responses = [each.at for each in attempts if each.ok]
+        errors = [each.at for each in attempts if not each.ok]
+        found = find_interruptions(responses, errors, since=since, until=end, stall=math.inf)
+        found = [each for each in found if bisect_left(errors, each.until) - bisect_left(errors, each.since) > 2]
+    yield from ((each.since, each.until) for each in found)
+    for ok, equal in groupby(attempts, key=lambda each: each.ok or each.at in refused):
+        if not ok:
+            failures = list(equal)
+            yield failures[0].at, failures[-1].at
+
+
+def _expected_downtime(plan: Plan, record: Outage, region: str) -> list[Interval]:
+    if region not in record.regions:
+        return []
+    began, end = record.times(Milestone.INJECTING, Milestone.ENDED)
+    grace = max(plan.budgets.rto, plan.budgets.dns_change).total_seconds()
+    return [(began - availability.JITTER_S, (record.at(Milestone.RECOVERED) or end) + grace)]
+
+
+def _silent_intervals(record: Outage, region: str, since: float) -> list[Interval]:
+    (end,) = record.times(Milestone.ENDED)
+    received = (path.delayed[1] if path.delayed else path.at for path in record.paths if path.source == region)
+    times = [since, *sorted(at for at in received if since < at < end), end]
+    return [(at, later) for at, later in pairwise(times) if later - at > availability.MAX_SILENCE_S]

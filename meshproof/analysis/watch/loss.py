@@ -1,0 +1,127 @@
+"""Infer when a region was lost and when it returned. Silence alone is no loss: the runner may have lost its access."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import TypeAlias
+
+from meshproof.analysis.survival.availability import is_error
+from meshproof.analysis.survival.interruptions import STABLE_S
+from meshproof.model.facts import Milestone, Outage, OutageEvent
+from meshproof.model.fleet import OutageMode
+
+Interval: TypeAlias = tuple[float, float]
+"""(from, until) in seconds on the monotonic clock."""
+
+MIN_LOSS_S = 10.0
+"""A region is lost if requests to it have failed for this long, and none has succeeded."""
+
+
+@dataclass(frozen=True)
+class Loss:
+    """The loss of a region.
+
+    Attributes:
+        mode: the injected outage that it resembles.
+        began: the first of the failures that led up to it.
+        effective: the region's last answer.
+        returned: its next answer, if any.
+    """
+
+    region: str
+    mode: OutageMode
+    began: float
+    effective: float
+    returned: float | None
+
+
+def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> Loss | None:
+    """Return the first loss of a region. Failures during the `replacements` of its probe pods are no evidence."""
+    (end,) = record.times(Milestone.ENDED)
+    inbound = [path for path in record.paths if path.target == region]
+    dropped = [path.at for path in inbound if not path.answered and not is_within(path.at, replacements)]
+    unreachable = _silences((path.at for path in inbound if path.answered), dropped, end)
+    silences = unreachable
+    if record.engine:
+        failures = [at for at in _unready_times(record, region) if not is_within(at, replacements)]
+        failures += (at for at in dropped if is_within(at, unreachable))
+        silences = _silences(_database_answers(record, region), failures, end)
+    if not silences:
+        return None
+    since, until = silences[0]
+    began = _onset(record, region, since, dropped)
+    mode = OutageMode.PODS
+    if cut := next((each for each in unreachable if overlap(each, silences[:1])), None):
+        since = max(since, cut[0])
+        until = min(until, cut[1])
+        local = (each for each in record.readiness if each.region == region and each.ready is not None)
+        running = any(since + MIN_LOSS_S / 2 < each.at < min(until, since + MIN_LOSS_S) for each in local)
+        mode = OutageMode.ISOLATION if running else OutageMode.POWER
+    return Loss(region, mode, began, effective=since, returned=until if until < end else None)
+
+
+def with_loss(record: Outage, loss: Loss, recovered: float | None) -> Outage:
+    """Return the record as that of an outage. Without the region's return, its timeline is incomplete."""
+    steady, end = record.times(Milestone.STEADY, Milestone.ENDED)
+    times = {
+        Milestone.STEADY: steady,
+        Milestone.INJECTING: loss.began,
+        Milestone.EFFECTIVE: loss.effective,
+        Milestone.HEALING: loss.returned or end,
+        Milestone.HEALED: loss.returned,
+        Milestone.RECOVERED: recovered,
+        Milestone.ENDED: end,
+    }
+    events = tuple(OutageEvent(milestone, at) for milestone, at in times.items() if at is not None)
+    return replace(record, name=f"loss-{loss.region}", mode=loss.mode, regions=(loss.region,), events=events)
+
+
+def is_within(at: float, intervals: Iterable[Interval]) -> bool:
+    """Return whether a time is in any of the intervals."""
+    return any(since <= at <= until for since, until in intervals)
+
+
+def overlap(interval: Interval, others: Iterable[Interval]) -> float:
+    """Return how much (s) of an interval the others cover. They may overlap each other."""
+    position, end = interval
+    covered = 0.0
+    for since, until in sorted(others):
+        covered += max(0.0, min(until, end) - max(since, position))
+        position = max(position, until)
+    return covered
+
+
+def _silences(answers: Iterable[float], failures: Sequence[float], end: float) -> list[Interval]:
+    found = []
+    for since, until in pairwise([*sorted(answers), end]):
+        if until - since >= MIN_LOSS_S:
+            failed = sorted(at for at in failures if since < at < until)
+            observed = sum(later - at for at, later in pairwise(failed) if later - at < MIN_LOSS_S)
+            if observed >= MIN_LOSS_S:
+                found.append((since, until))
+    return found
+
+
+def _database_answers(record: Outage, region: str) -> list[float]:
+    served = (op for op in (*record.operations, *record.canaries) if op.node_region == region and not is_error(op))
+    ready = (sample for sample in record.readiness if sample.region == region and sample.ready)
+    return [op.completed for op in served] + [sample.at for sample in ready]
+
+
+def _unready_times(record: Outage, region: str) -> list[float]:
+    """The control of a readiness probe is a sample, within about a second, from the monitor in the same region."""
+    observed = {int(path.at) + step for path in record.paths if path.source == region for step in (-1, 0, 1)}
+    return [
+        each.at for each in record.readiness if each.region == region and not each.ready and int(each.at) in observed
+    ]
+
+
+def _onset(record: Outage, region: str, last_answer: float, dropped: Sequence[float]) -> float:
+    """Nodes fail one by one, and a partitioned one stays ready for a while, so downtime can precede the last answer."""
+    (start,) = record.times(Milestone.INJECTING)
+    errors = (op.invoked for op in record.operations if is_error(op))
+    onset = last_answer
+    for at in sorted([*dropped, *_unready_times(record, region), *errors], reverse=True):
+        if max(start, onset - STABLE_S) < at < onset:
+            onset = at
+    return onset

@@ -1,0 +1,1 @@
+"""Run the outage monitor and workload for hours, without injecting a fault."""

@@ -1,0 +1,130 @@
+"""Keep the outage monitor and the database's tunnels on probe pods that exist, while nodes are drained or fail."""
+
+import threading
+import time
+from collections import deque
+from contextlib import closing
+from dataclasses import replace
+
+from meshproof.analysis.watch.loss import Interval
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.nodes import list_nodes
+from meshproof.logs import ignore_errors, log
+from meshproof.model.facts import DatabasePod
+from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.deploy import is_ready
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.replacement import intact_pods, replace_lost_pods
+from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
+
+CHECK_INTERVAL_S = 2.0
+REDEPLOY_INTERVAL_S = 30.0
+"""For nodes without probe pods, as long as their region has others."""
+
+RESTART_INTERVAL_S = 60.0
+"""An exec stream keeps all its output, and one that a partition has cut can block for minutes."""
+
+SWITCH_S = 2.0
+"""Probes that were sent to a lost pod have timed out after this long."""
+
+
+class SupervisedMonitor:
+    """A `ProbeMonitor` that is restarted whenever its pods change. A thread per region replaces lost pods.
+
+    Attributes:
+        replacements: by region, the recent intervals in which a lost probe pod may have been monitored.
+    """
+
+    def __init__(
+        self, clusters: Clusters, probe_set: ProbeSet, database: DatabaseAdapter | None, tunnels: Tunnels
+    ) -> None:
+        self._clusters = clusters
+        self._probe_set = probe_set
+        self._database = database
+        self._tunnels = tunnels
+        self._samples = MonitorSamples()
+        self._monitor = ProbeMonitor(clusters, probe_set, database)
+        self._lock = threading.Lock()
+        self._stopped = threading.Event()
+        self._threads: list[threading.Thread] = []
+        self.replacements: dict[str, deque[Interval]] = {region: deque(maxlen=500) for region in clusters.regions}
+
+    def start(self) -> MonitorSamples:
+        """Start sampling into the returned object."""
+        regions = self._clusters.regions
+        self._threads = [threading.Thread(target=self._supervise, args=(each,), daemon=True) for each in regions]
+        self._threads.append(threading.Thread(target=self._restart_periodically, daemon=True))
+        self._monitor.start(self._samples)
+        for thread in self._threads:
+            thread.start()
+        return self._samples
+
+    def stop(self) -> None:
+        """Stop sampling, and wait until no pod can be created any more. Idempotent."""
+        self._stopped.set()
+        for thread in self._threads:
+            thread.join()
+        self._monitor.stop(timeout=SWITCH_S)
+
+    def pods(self) -> tuple[DatabasePod, ...]:
+        """List the database pods. Raises ProbeError."""
+        return self._monitor.pods()
+
+    def _restart_periodically(self) -> None:
+        while not self._stopped.wait(RESTART_INTERVAL_S):
+            with self._lock:
+                self._restart()
+
+    def _restart(self) -> None:
+        previous = self._monitor
+        self._monitor = ProbeMonitor(self._clusters, self._probe_set, self._database)
+        self._monitor.start(self._samples)
+        previous.stop(timeout=0)
+
+    def _supervise(self, region: str) -> None:
+        """Use clients for this region alone, so that it does not wait for one that is down."""
+        fleet = replace(self._clusters.fleet, clusters=(self._clusters.fleet.cluster(region),))
+        own = replace(self._probe_set, pods=tuple(pod for pod in self._probe_set.pods if pod.region == region))
+        checked = deployed = time.monotonic()
+        with closing(Clusters(fleet, self._clusters.run_id)) as clusters:
+            while not self._stopped.wait(CHECK_INTERVAL_S):
+                unchecked = time.monotonic() - checked
+                with ignore_errors(f"replacing the probe pods of {region}", ProbeError):
+                    try:
+                        avoid = _unusable_nodes(clusters, region)
+                        intact = intact_pods(fleet, own, clusters.cluster(region))
+                    finally:
+                        checked = time.monotonic()
+                    since = checked - unchecked  # the wait for an API server excuses nothing: the region may be down
+                    usable = tuple(pod for pod in intact if pod.node not in avoid)
+                    if usable and usable == own.pods and checked - deployed < REDEPLOY_INTERVAL_S:
+                        continue
+                    self._use(region, replace(own, pods=usable), since)  # at once: a successor takes time to start
+                    own = replace_lost_pods(clusters, own, redeploy=True, avoid=avoid)
+                    self._use(region, own, since)
+                    deployed = time.monotonic()
+
+    def _use(self, region: str, own: ProbeSet, since: float) -> None:
+        """Change a region's pods. Without any, the last ones remain the targets: the region may be down."""
+        if not own.on_pods():
+            return
+        with self._lock:
+            before = self._probe_set
+            monitored = next((pod for pod in before.on_pods() if pod.region == region), None)
+            kept = [pod for pod in before.pods if pod.region != region or pod in own.pods]
+            self._probe_set = replace(before, pods=tuple(dict.fromkeys((*kept, *own.pods))))
+            self._tunnels.use(self._probe_set)
+            if monitored not in own.pods:
+                log.info("%s: monitoring from another probe pod", region)
+                self._restart()
+                self.replacements[region].append((since, time.monotonic() + SWITCH_S))
+
+
+def _unusable_nodes(clusters: Clusters, region: str) -> set[str]:
+    """Return the nodes that are not Ready and, unless no other would remain, those that are cordoned."""
+    nodes = list_nodes(clusters.cluster(region), clusters.fleet.plan.region(region).exclude_nodes)
+    ready = [node for node in nodes if is_ready(node)]
+    usable = [node for node in ready if not node.get("spec", {}).get("unschedulable")] or ready
+    return {node["metadata"]["name"] for node in nodes} - {node["metadata"]["name"] for node in usable}

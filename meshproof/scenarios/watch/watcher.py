@@ -1,0 +1,283 @@
+"""Collect samples in windows of bounded length, add each to the totals, and keep the few that the report shows."""
+
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import TypeVar
+
+from meshproof.analysis.survival.availability import MAX_SILENCE_S, MIN_ACKS
+from meshproof.analysis.survival.interruptions import STABLE_S
+from meshproof.analysis.watch.downtime import Series, Service, Totals, series_of
+from meshproof.analysis.watch.loss import Loss, find_loss, with_loss
+from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors, log
+from meshproof.model.facts import COCKROACHDB, DatabasePod, Impact, Milestone, Outage, OutageEvent
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.formatting import format_list, grouped
+from meshproof.polling import poll
+from meshproof.scenarios.preconditions import PreconditionError
+from meshproof.scenarios.survival.monitor import MonitorSamples
+from meshproof.scenarios.watch.monitor import SupervisedMonitor
+from meshproof.scenarios.watch.workload import RotatingWorkload
+
+T = TypeVar("T")
+
+TICK_S = 1.0
+BASELINE_TIMEOUT = timedelta(minutes=1)
+WINDOW_S = 300.0
+"""A window ends at the first stable moment after this time, so that no interruption is split."""
+
+MAX_WINDOW_S = 3600.0
+RECENT_S = 30.0
+"""The samples that the live state is derived from. They are also the baseline of the next window."""
+
+MAX_RECORDS = 3
+
+
+@dataclass(frozen=True)
+class WatchResult:
+    """The totals, and the records of the expected loss and of the longest downtimes, in that order. At least one."""
+
+    totals: Totals
+    records: tuple[Outage, ...]
+
+
+class Watcher:
+    """One watch. Call `start`, `observe`, `settle` and `finish` in turn, and `stop` in any case.
+
+    Args:
+        fleet: the environment.
+        monitor: not started yet.
+        workload: not started yet; None without a database.
+        expected_loss: the region that is going to be lost, if any.
+        show: receives the state by region, every `TICK_S`.
+    """
+
+    def __init__(
+        self,
+        fleet: Fleet,
+        monitor: SupervisedMonitor,
+        workload: RotatingWorkload | None,
+        *,
+        expected_loss: str | None,
+        show: Callable[[Mapping[str, str]], None],
+    ) -> None:
+        self._plan = fleet.plan
+        self._has_tcp = Capability.PROBE_TRAFFIC in fleet.effective_capabilities
+        self._monitor = monitor
+        self._workload = workload
+        self._expected_loss = expected_loss
+        self._show = show
+        self._samples = MonitorSamples()
+        self._totals = Totals()
+        self._records: list[tuple[float, Outage]] = []
+        self._loss: Loss | None = None
+        self._recovered: float | None = None
+        self._windows = 1
+        self._since = self._last_failure = time.monotonic()
+        self._window = Outage(
+            name="watch-1",
+            engine=workload.database.engine if workload else "",
+            version="",
+            mode=OutageMode.PODS,
+            regions=(),
+            primary="",
+            origin=self._since,
+            wall=time.time(),
+            events=(),
+            operations=(),
+            finals=(),
+            impact=Impact(),
+            watched=True,
+        )
+
+    def start(self) -> None:
+        """Start sampling, and wait for a baseline. Raises PreconditionError if there is none."""
+        if self._workload:
+            self._workload.start()
+        self._samples = self._monitor.start()
+        self._window = replace(self._window, before=self._database_pods())
+        if missing := poll(self._without_baseline, until=lambda each: not each, within=BASELINE_TIMEOUT, wait=TICK_S):
+            raise PreconditionError(
+                f"the watch did not start: no steady state of {format_list(missing)} within "
+                f"{BASELINE_TIMEOUT.total_seconds():g} s; find the cause with `meshproof run`"
+            )
+        self._since = time.monotonic()
+
+    def observe(self, until: Callable[[], bool], within: timedelta) -> None:
+        """Watch until the condition holds or the time is up."""
+        deadline = time.monotonic() + within.total_seconds()
+        while not until() and time.monotonic() < deadline:
+            age = time.monotonic() - self._since
+            if age >= MAX_WINDOW_S or (age >= WINDOW_S and self._is_stable()):
+                self._close_window()
+            time.sleep(TICK_S)
+            self._collect()
+            self._follow_loss()
+            self._update_states()
+
+    def settle(self, cancelled: Callable[[], bool]) -> None:
+        """Go on until service has lasted, or for long enough to show that a budget is exceeded."""
+        budgets = self._plan.budgets
+        stable = timedelta(seconds=STABLE_S)
+        self.observe(cancelled, within=stable)
+        self.observe(lambda: cancelled() or not self._is_degraded(), within=budgets.rejoin)
+        limit = max(budgets.rto, budgets.dns_change) + stable
+        self.observe(lambda: cancelled() or self._is_stable(), within=limit)
+
+    def finish(self) -> WatchResult:
+        """Stop the workload, take the final reads and return the result."""
+        self._collect()
+        self._close_window()
+        records = [record for _, record in self._records]
+        if self._workload:
+            self._workload.stop()
+            finals = self._workload.finish()
+            records = [replace(record, finals=finals, checked=self._workload.checked) for record in records]
+        return WatchResult(self._totals, tuple(records))
+
+    def stop(self) -> None:
+        """Stop all threads."""
+        self._monitor.stop()
+        if self._workload:
+            self._workload.stop()
+
+    def _without_baseline(self) -> list[str]:
+        self._collect()
+        series = self._recent_series()
+        missing = [each.subject for each in series if sum(ok for _, ok in each.attempts[-MIN_ACKS:]) < MIN_ACKS]
+        present = Counter((each.service, each.region) for each in series)
+        for service in (Service.DNS, Service.SQL) if self._workload else (Service.DNS,):
+            missing += (f"{service.value} in {x.name}" for x in self._plan.regions if not present[service, x.name])
+        return missing
+
+    def _collect(self) -> None:
+        """Move the new samples into the window."""
+        samples = self._samples
+        window = self._window
+        operations = _take(self._workload.completed) if self._workload else ()
+        for problem in (*_take(samples.remarks), *(gap.error for gap in _take(samples.gaps))):
+            log.info("%s", problem)
+        now = time.monotonic()
+        self._window = replace(
+            window,
+            events=(
+                OutageEvent(Milestone.STEADY, window.origin),
+                OutageEvent(Milestone.INJECTING, self._since),
+                OutageEvent(Milestone.HEALING, now),
+                OutageEvent(Milestone.ENDED, now),
+            ),
+            seconds=round(now - window.origin, 3),
+            operations=window.operations + tuple(op for op in operations if not op.is_canary),
+            canaries=window.canaries + tuple(op for op in operations if op.is_canary),
+            paths=window.paths + _take(samples.paths),
+            names=window.names + _take(samples.names),
+            readiness=window.readiness + _take(samples.readiness),
+            ranges=window.ranges + _take(samples.ranges),
+        )
+
+    def _follow_loss(self) -> None:
+        if self._expected_loss is None:
+            return
+        if self._recovered:
+            if self._workload and time.monotonic() - self._recovered > STABLE_S:
+                self._workload.clients.local = False
+            return
+        known = self._loss
+        self._loss = find_loss(self._window, self._expected_loss, list(self._monitor.replacements[self._expected_loss]))
+        if self._loss is None:
+            return
+        if self._workload is None:
+            self._recovered = self._loss.returned
+        elif known is None:
+            self._workload.clients.reconnect()  # a login needs system ranges that an open session does not
+        elif self._loss.returned and not self._workload.database.unhealthy_reason():
+            self._recovered = self._last_failure = time.monotonic()
+            self._workload.clients.local = self._window.engine == COCKROACHDB  # the restored nodes must serve
+            self._workload.clients.reconnect()
+        self._collect()  # the health check can take long
+
+    def _update_states(self) -> None:
+        series = self._recent_series()
+        now = time.monotonic()
+        failures = (attempt.at for each in series for attempt in each.attempts if not attempt.ok)
+        self._last_failure = max([self._last_failure, *failures])
+        states = {}
+        for region in (each.name for each in self._plan.regions):
+            by_service = grouped((each.service, _is_up(each, now)) for each in series if each.region == region)
+            if not by_service or not all(map(all, by_service.values())):
+                self._last_failure = now
+            parts = (f"{service.value} {_state(up)}" for service, up in by_service.items())
+            observed = any(x.region == region and now - x.at < MAX_SILENCE_S for x in reversed(self._window.names))
+            states[region] = ", ".join(parts) if observed else "not observed"
+        if self._loss and self._is_degraded():
+            states[self._loss.region] = "rejoining" if self._loss.returned else "lost"
+        self._show(states)
+
+    def _recent_series(self) -> list[Series]:
+        series = series_of(self._plan, _recent(self._window))
+        return [each for each in series if self._has_tcp or each.service is not Service.TCP]
+
+    def _is_degraded(self) -> bool:
+        return self._loss is not None and self._recovered is None
+
+    def _is_stable(self) -> bool:
+        return not self._is_degraded() and time.monotonic() - self._last_failure > STABLE_S
+
+    def _close_window(self) -> None:
+        record = self._window
+        if self._loss:
+            record = replace(with_loss(record, self._loss, self._recovered), after=self._database_pods())
+            self._expected_loss = None  # only one loss is expected
+        replacements = {region: list(each) for region, each in self._monitor.replacements.items()}
+        downtime = self._totals.add(self._plan, record, self._since, replacements)
+        self._records.append((downtime, record))
+        self._records.sort(key=lambda each: (bool(each[1].regions), each[0]), reverse=True)
+        del self._records[MAX_RECORDS:]
+        self._windows += 1
+        self._window = replace(_recent(self._window), name=f"watch-{self._windows}", before=self._database_pods())
+        (self._since,) = record.times(Milestone.ENDED)
+        self._loss = None
+        if self._workload:
+            self._workload.clients.local = False
+
+    def _database_pods(self) -> tuple[DatabasePod, ...]:
+        if self._workload and self._expected_loss:
+            with ignore_errors("listing the database pods", ProbeError):
+                return self._monitor.pods()
+        return ()
+
+
+def _is_up(series: Series, now: float) -> bool:
+    last = series.attempts[-1]
+    return last.ok and now - last.at < MAX_SILENCE_S / 2
+
+
+def _state(up: list[bool]) -> str:
+    if all(up):
+        return "up"
+    return "degraded" if any(up) else "down"
+
+
+def _take(items: list[T]) -> tuple[T, ...]:
+    """Remove and return the items of a list to which other threads append."""
+    taken = tuple(items)
+    del items[: len(taken)]
+    return taken
+
+
+def _recent(window: Outage) -> Outage:
+    since = window.origin + max(0.0, window.seconds - RECENT_S)
+    return replace(
+        window,
+        origin=since,
+        wall=window.wall + since - window.origin,
+        operations=tuple(op for op in window.operations if op.completed >= since),
+        canaries=tuple(op for op in window.canaries if op.completed >= since),
+        paths=tuple(each for each in window.paths if each.at >= since),
+        names=tuple(each for each in window.names if each.at >= since),
+        readiness=tuple(each for each in window.readiness if each.at >= since),
+        ranges=tuple(each for each in window.ranges if each.at >= since),
+    )

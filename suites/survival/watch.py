@@ -1,0 +1,107 @@
+"""The verdicts of `meshproof watch`: its own (OPS-WATCH), and those of the survival checks on what it recorded."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from meshproof.analysis.survival.outages import final_read_gaps, history_findings
+from meshproof.analysis.watch.downtime import Service, Totals
+from meshproof.analysis.watch.loss import MIN_LOSS_S
+from meshproof.model.catalogue import Catalogue, load_area, load_catalogue
+from meshproof.model.facts.outage import CheckedHistory, Milestone, Outage
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import RegionRef
+from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
+from meshproof.scenarios.watch.watcher import WatchResult
+from meshproof.suites.survival import test_control_plane, test_failover
+
+
+def watch_catalogue() -> Catalogue:
+    """Return the requirements that a watch can verify."""
+    own = load_area(Path(__file__).with_suffix(".yaml"))
+    return Catalogue((*own, *load_catalogue().select(["DB-SURV"])), failure_modes={})
+
+
+def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None) -> dict[str, Verdict]:
+    """Return the verdicts by requirement."""
+    plan = fleet.plan
+    record = result.records[0]
+    verdicts = {}
+    if Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
+        verdicts["OPS-WATCH-001"] = _check_downtime(result.totals, Service.TCP, plan.budgets.stall)
+    verdicts["OPS-WATCH-002"] = _check_downtime(result.totals, Service.DNS, plan.budgets.stall)
+    if record.checked:
+        verdicts["OPS-WATCH-003"] = _check_downtime(result.totals, Service.SQL, plan.budgets.rto)
+        verdicts["DB-SURV-005"] = _check_durability(plan, record, record.checked)
+    if expected_loss:
+        verdicts["OPS-WATCH-004"] = loss = _check_loss(record, expected_loss)
+        if record.checked:
+            verdicts |= _check_survival(plan, record) if record.regions else {"DB-SURV-001": loss}
+    return verdicts
+
+
+def _check_survival(plan: Plan, record: Outage) -> dict[str, Verdict]:
+    checks = {
+        "DB-SURV-004": test_failover.test_regions_rejoin_automatically,
+        "DB-SURV-010": test_control_plane.test_healthy_regions_do_not_restart,
+    }
+    if record.mode is OutageMode.ISOLATION:
+        checks["DB-SURV-002"] = test_failover.test_failover_after_partition
+    else:
+        checks["DB-SURV-001"] = test_failover.test_failover_after_pod_loss
+    if record.mode is OutageMode.PODS:
+        checks["DB-SURV-014"] = test_failover.test_clients_fail_over_to_remote_region
+    return {requirement: check(plan, [record]) for requirement, check in checks.items()}
+
+
+def _check_downtime(totals: Totals, service: Service, budget: timedelta) -> Verdict:
+    limit = budget.total_seconds()
+    expected = f"{service.value} is interrupted for at most {limit:g} s"
+    series = totals.series[service]
+    violations = []
+    gaps = [
+        Finding(RegionRef(region), "to be observed", f"not observed for {seconds:.1f} s", reason=GapReason.UNOBSERVED)
+        for region, seconds in totals.unobserved.items()
+    ]
+    for subject, total in sorted(series.items(), key=lambda each: each[1].downtime, reverse=True):
+        if total.downtime > limit:
+            observed = (
+                f"unavailable for {total.downtime:.1f} s from {datetime.fromtimestamp(total.began, UTC):%H:%M:%S} UTC "
+                f"(budget {limit:g} s); {total.failures} of {total.attempts} attempts failed"
+            )
+            violations.append(Finding(subject, expected, observed))
+        elif total.refusal or total.failing:
+            gaps.append(Finding(subject, expected, total.refusal or "still failing when the watch ended"))
+    longest = max((total.downtime for total in series.values()), default=0.0)
+    failures = sum(total.failures for total in series.values())
+    attempts = sum(total.attempts for total in series.values())
+    return conclude(
+        expected=expected,
+        examined=len(series) if attempts else 0,
+        violations=violations,
+        gaps=gaps,
+        what="SQL workloads" if service is Service.SQL else f"{service.value} paths",
+        measured=f"longest downtime {longest:.1f} s, budget {limit:g} s; {failures} of {attempts} attempts failed",
+    )
+
+
+def _check_durability(plan: Plan, record: Outage, checked: CheckedHistory) -> Verdict:
+    violations, gaps = history_findings([record])
+    return conclude(
+        expected="No acknowledged write is lost (RPO 0), and the history has no consistency anomaly",
+        examined=checked.acknowledged,
+        violations=violations,
+        gaps=gaps + final_read_gaps(plan, record),
+        what="acknowledged writes",
+        measured=f"RPO 0; {checked.indeterminate} more are indeterminate",
+    )
+
+
+def _check_loss(record: Outage, region: str) -> Verdict:
+    expected = f"{region} stops answering for at least {MIN_LOSS_S:g} s, and returns"
+    lost = record.at(Milestone.EFFECTIVE)
+    returned = record.at(Milestone.HEALED)
+    if lost and returned:
+        return conclude(expected=expected, examined=1, what="expected losses", measured=f"{returned - lost:.1f} s")
+    observed = "it was lost, but its return was not observed" if lost else "the expected loss was not observed"
+    return conclude(expected=expected, examined=0, gaps=[Finding(RegionRef(region), expected, observed)])

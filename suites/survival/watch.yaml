@@ -1,0 +1,50 @@
+# Only `meshproof watch` verifies these. The fields are described in docs/internals/catalogue.md.
+area: OPS-WATCH
+name: Watched changes
+
+requirements:
+  OPS-WATCH-001:
+    title: Connections between the regions are never interrupted for longer than the stall budget.
+    severity: blocker
+    method:
+      observation: One probe pod per region connects to one in every other region, four times per second.
+      met: No interruption is longer than `budgets.stall`, apart from an expected loss.
+      violated: An interruption is longer.
+      inconclusive: &unknown A region was not observed for over 10 s, or the watch ended during an interruption.
+    remedy: &remedy >-
+      Compare the timeline in `survival/` with the steps of your change. If the failure persists, `meshproof run`
+      finds its cause.
+    layer: fib
+
+  OPS-WATCH-002:
+    title: Cluster DNS is never interrupted for longer than the stall budget.
+    severity: blocker
+    method:
+      observation: One probe pod per region queries cluster DNS for a name of each region, once per second.
+      met: No interruption is longer than `budgets.stall`, apart from an expected loss.
+      violated: An interruption is longer.
+      inconclusive: *unknown
+    remedy: *remedy
+    layer: dns
+
+  OPS-WATCH-003:
+    title: Reads and writes are never interrupted for longer than the RTO.
+    severity: blocker
+    method:
+      observation: SQL clients in every region use a temporary database, and run `database.canaries`.
+      met: No interruption is longer than `budgets.rto`, apart from the clients in a region whose loss is expected.
+      violated: An interruption is longer.
+      inconclusive: As for OPS-WATCH-001, or the server refused statements.
+    remedy: *remedy
+    layer: service
+
+  OPS-WATCH-004:
+    title: The region whose loss is expected stops answering, and returns.
+    severity: blocker
+    method:
+      observation: Follows the answers of the region's database nodes or, without a database, of its probe pod.
+      met: Requests failed for at least 10 s, none succeeded meanwhile, and the region answered again.
+      violated: Never.
+      inconclusive: The loss or the return was not observed.
+    remedy: Stop or isolate all of the region's database nodes while the watch runs, and restore them.
+    layer: service

@@ -1,0 +1,89 @@
+"""`meshproof watch` during changes that are made with the Kubernetes API alone."""
+
+import json
+import subprocess
+import sys
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from meshproof.lab.faults.dns import DEPLOYMENT
+from meshproof.polling import poll
+from tests.lab.outages import LOST, OTHER
+from tests.paths import ROOT
+
+pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(240)]
+
+
+@contextmanager
+def watching(lab, reports, *options):
+    """The watched command is `cat`, which ends with its input."""
+    argv = [sys.executable, "-m", "meshproof", "watch", lab.folder.environment, f"--reports={reports}", *options]
+    pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen([*argv, "--", "cat"], cwd=ROOT, text=True, **pipes) as process:
+        process.states = {}
+        try:
+            yield process
+            process.stdin.close()
+            sys.stderr.write(process.stderr.read())
+            process.wait()
+        finally:
+            process.terminate()
+
+
+def wait_for(process, expected):
+    """Read the live state until that of each region starts as expected."""
+    states = process.states
+    for line in process.stderr:
+        sys.stderr.write(line)
+        region, _, state = line.partition(" ")[2].partition(": ")
+        states[region] = state
+        if all(states.get(name, "").startswith(text) for name, text in expected.items()):
+            return
+    pytest.fail(f"the watch ended before {expected}")
+
+
+def results(reports):
+    report = json.loads((reports / "latest/compliance.json").read_text())
+    assert report["run"]["left_behind"] == []
+    return report, {row["id"]: row["verdict"] for row in report["requirements"] if row["verdict"] != "met"}
+
+
+def test_a_dns_rollout_passes_and_is_no_region_loss(lab, control, tmp_path):
+    def is_rolled_out():
+        deployment = control.get(OTHER, DEPLOYMENT)
+        status = deployment["status"]
+        counts = {status.get(key) for key in ("replicas", "updatedReplicas", "availableReplicas")}
+        current = status["observedGeneration"] == deployment["metadata"]["generation"]
+        return current and counts == {deployment["spec"]["replicas"]}
+
+    restart = {"kubectl.kubernetes.io/restartedAt": datetime.now(UTC).isoformat()}
+    with watching(lab, tmp_path / "a") as plain, watching(lab, tmp_path / "b", f"--expect-loss={LOST}") as expecting:
+        for process in (plain, expecting):
+            wait_for(process, {OTHER: "SQL up, TCP up, DNS up"})
+        control.patch(OTHER, DEPLOYMENT, {"spec": {"template": {"metadata": {"annotations": restart}}}})
+        assert poll(is_rolled_out, within=timedelta(minutes=1))
+        plain.stdin.close()
+
+    assert (plain.returncode, results(tmp_path / "a")[1]) == (0, {})
+    unknown = dict.fromkeys(("OPS-WATCH-004", "DB-SURV-001"), "inconclusive")
+    assert (expecting.returncode, results(tmp_path / "b")[1]) == (11, unknown)
+
+
+def test_a_region_loss_made_by_hand_is_measured(lab, control, tmp_path):
+    path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
+    replicas = control.get(LOST, path)["spec"]["replicas"]
+    with watching(lab, tmp_path, f"--expect-loss={LOST}") as process:
+        wait_for(process, {LOST: "SQL up"})
+        try:
+            control.patch(LOST, path, {"spec": {"replicas": 0}})
+            wait_for(process, {region.name: "SQL up" for region in control.plan.regions} | {LOST: "lost"})
+        finally:
+            control.patch(LOST, path, {"spec": {"replicas": replicas}})
+
+    report, unmet = results(tmp_path)
+    assert (process.returncode, unmet) == (0, {})
+    [outage] = report["outages"]
+    assert (outage["lost"], outage["rejoined_s"] is not None) == ([LOST], True)
+    assert [row["kept"] for row in outage["service"] if row["region"] != LOST] == [True] * 4

@@ -1,0 +1,204 @@
+"""`meshproof watch` on the model of CockroachDB, in virtual time."""
+
+import json
+import signal
+from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from meshproof.cli.commands import watch as command
+from meshproof.cli.main import main
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.verdict import Outcome
+from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.reporting import outages
+from meshproof.reporting.loader import load_run
+from meshproof.scenarios.survival import runner
+from meshproof.scenarios.watch import watcher, workload
+from meshproof.suites.survival.watch import watch_verdicts
+from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, SLOW_RATE, WEST, Model, ModelMonitor
+from tests.unit.scenarios.survival.virtual_time import Thread, virtual_time
+
+FLEET = Fleet(PLAN, "model", (), frozenset({Capability.DATABASE}))
+NETWORK_ONLY = Fleet(replace(PLAN, database=None), "model", (), frozenset())
+TCP, DNS, SQL, LOSS = (f"OPS-WATCH-00{number}" for number in range(1, 5))
+
+
+class World:
+    def __init__(self, clock, folder):
+        self.clock = clock
+        self.folder = folder
+        self.model = Model(clock, PLAN)
+        self.monitor = ModelMonitor(self.model)
+        self.monitor.replacements = {region: [] for region in REGIONS}
+        self.states = []
+
+    def at(self, seconds, action):
+        Thread(self.clock, lambda: (self.clock.sleep(seconds), action())).start()
+
+    def lose(self, mode, since=20, until=55):
+        self.at(since, lambda: self.model.lose(mode, [EAST]))
+        if until:
+            self.at(until, self.model.restore)
+
+    def watch(self, seconds=45, expect=None, fleet=FLEET):
+        """Return the outcomes other than met."""
+        self.model.prepare()
+        sql = workload.RotatingWorkload(PLAN, self.model, self.folder) if fleet is FLEET else None
+        running = watcher.Watcher(fleet, self.monitor, sql, expected_loss=expect, show=self.states.append)
+        try:
+            running.start()
+            running.observe(bool, timedelta(seconds=seconds))
+            running.settle(bool)
+            self.result = running.finish()
+        finally:
+            running.stop()
+        self.verdicts = watch_verdicts(fleet, self.result, expect)
+        return {key: each.outcome.value for key, each in self.verdicts.items() if each.outcome is not Outcome.MET}
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    with virtual_time() as clock:
+        monkeypatch.setattr(watcher, "time", runner.time)
+        monkeypatch.setattr(watcher, "TICK_S", 4.0)
+        monkeypatch.setattr(workload, "threading", runner.threading)
+        monkeypatch.setattr(workload, "map_concurrently", clock.map_concurrently)
+        monkeypatch.setattr(workload, "RATE", SLOW_RATE)
+        monkeypatch.setattr(workload, "ROTATION_S", 25.0)
+        yield World(clock, tmp_path)
+
+
+@pytest.mark.parametrize("mode", [OutageMode.PODS, OutageMode.POWER, OutageMode.ISOLATION])
+def test_expected_loss_is_measured(world, mode):
+    world.lose(mode)
+    assert world.watch(expect=EAST) == {}, world.verdicts
+    [record] = world.result.records
+    assert record.mode is mode
+    summary = world.verdicts["DB-SURV-002" if mode is OutageMode.ISOLATION else "DB-SURV-001"].observed
+    assert 6 <= float(summary.split()[1]) <= 10
+    assert "RPO 0: none" in summary
+    assert {"lost", "SQL up, TCP up, DNS up"} <= {each[EAST] for each in world.states}
+
+
+@pytest.mark.parametrize(
+    ("defect", "violated"),
+    [("stall after 6 s", {SQL, "DB-SURV-001"}), ("lost write", {"DB-SURV-005"}), ("never recovers", {"DB-SURV-004"})],
+)
+def test_planted_fault(world, defect, violated):
+    world.model.defects = {defect}
+    world.lose(OutageMode.POWER)
+    assert world.watch(expect=EAST) == dict.fromkeys(violated, "violated")
+
+
+@pytest.mark.parametrize(("mode", "expect"), [(OutageMode.POD_EACH, EAST), (OutageMode.PODS, WEST)])
+def test_another_failure_is_not_the_expected_loss(world, mode, expect):
+    world.lose(mode)
+    assert world.watch(expect=expect) == dict.fromkeys((LOSS, "DB-SURV-001"), "inconclusive")
+
+
+def test_a_region_that_stays_down_is_inconclusive(world):
+    world.lose(OutageMode.POWER, until=None)
+    outcomes = world.watch(20, expect=EAST)
+    assert LOSS in outcomes
+    assert set(outcomes.values()) == {"inconclusive"}
+
+
+@pytest.mark.parametrize(("expect", "unmet"), [(EAST, {}), (None, {TCP: "violated", DNS: "violated"})])
+def test_partition_without_a_database(world, expect, unmet):
+    world.lose(OutageMode.ISOLATION)
+    assert world.watch(expect=expect, fleet=NETWORK_ONLY) == unmet
+
+
+def alter_samples(monkeypatch, alter):
+    """Pass the samples from 20 s to 34 s through a function, which returns None to drop one."""
+    take = watcher._take
+
+    def altered(items):
+        return tuple(filter(None, (alter(x) if 1020 < getattr(x, "at", 0) < 1034 else x for x in take(items))))
+
+    monkeypatch.setattr(watcher, "_take", altered)
+
+
+@pytest.mark.parametrize(("replaced", "unmet"), [(EAST, {LOSS: "inconclusive"}), (WEST, {})])
+def test_an_evicted_probe_pod_is_neither_downtime_nor_a_loss(world, monkeypatch, replaced, unmet):
+    alter_samples(monkeypatch, lambda x: replace(x, answered=False) if vars(x).get("target") == EAST else x)
+    world.monitor.replacements[replaced].append((1020, 1034))
+    assert world.watch(expect=EAST, fleet=NETWORK_ONLY) == unmet
+
+
+def test_lost_access_is_neither_downtime_nor_a_loss(world, monkeypatch):
+    alter_samples(monkeypatch, lambda x: None if vars(x).get("source") == CENTRE else x)
+    assert world.watch(expect=CENTRE, fleet=NETWORK_ONLY) == dict.fromkeys((TCP, DNS, LOSS), "inconclusive")
+
+
+def test_nxdomain_for_a_running_database_is_downtime(world, monkeypatch):
+    alter_samples(monkeypatch, lambda x: replace(x, code="NXDOMAIN", addresses=0) if hasattr(x, "code") else x)
+    assert world.watch(fleet=replace(NETWORK_ONLY, plan=PLAN)) == {DNS: "violated"}
+
+
+def test_a_long_watch_keeps_little_and_forgets_nothing(world, monkeypatch):
+    monkeypatch.setattr(watcher, "WINDOW_S", 20.0)
+    world.at(25, lambda: setattr(world.model, "stalled_until", 1045))
+    world.at(140, lambda: world.model.tables["ledger-part-1"].pop())
+    assert world.watch(140) == {SQL: "violated", "DB-SURV-005": "violated"}
+    assert "the last read" in world.verdicts["DB-SURV-005"].observed
+    assert len(world.result.records) == watcher.MAX_RECORDS
+    assert max(record.seconds for record in world.result.records) < 70
+    assert not any(op.output for record in world.result.records for op in record.operations)
+    assert list(world.folder.iterdir()) == []
+
+
+@pytest.fixture
+def cli(world, monkeypatch):
+    """Run the command with the model in place of the clusters."""
+    for name, double in {
+        "load_environment": str,
+        "connect_existing": lambda _: FLEET,
+        "preflight": SimpleNamespace(check=bool, identify_clusters=lambda _: ()),
+        "_deploy": lambda *_: ProbeSet("run", "meshproof", "", ()),
+        "open_database": lambda *_: world.model,
+        "SupervisedMonitor": lambda *_: world.monitor,
+    }.items():
+        monkeypatch.setattr(command, name, double)
+    monkeypatch.setattr(outages, "find_spec", lambda _: None)  # matplotlib is slow to load
+    world.model.close = bool
+    return lambda *arguments: main(["watch", "prod.yaml", f"--reports={world.folder}", *arguments])
+
+
+def test_reports_of_a_loss(world, cli, capsys):
+    world.lose(OutageMode.PODS)
+    assert cli("--for=45s", f"--expect-loss={EAST}") == 0
+    run = load_run(world.folder / "latest")
+    assert "PASSED: 9 of 9" in capsys.readouterr().out
+    assert f"Observed loss of {EAST}" in (run.folder / "compliance.html").read_text()
+    assert f"{EAST}: lost" in (run.folder / "run.log").read_text()
+    assert world.model.tables == {}
+
+
+@pytest.mark.parametrize(("arguments", "code"), [(["--for=1h"], 2), ([], 0)])
+def test_ctrl_c_gives_reports(world, cli, arguments, code):
+    world.at(25, lambda: signal.getsignal(signal.SIGINT)(signal.SIGINT, None))
+    assert cli(*arguments) == code
+    assert json.loads((world.folder / "latest/compliance.json").read_text())["counts"]["met"] == 4
+    assert world.model.tables == {}
+
+
+def test_a_failed_command_fails_the_watch(cli, capsys):
+    assert cli("--", "sh", "-c", "exit 7") == 1
+    assert "the command exited with 7" in capsys.readouterr().out
+
+
+def test_the_command_does_not_start_without_a_baseline(world, cli, capsys):
+    world.model.lose(OutageMode.POWER, [EAST])
+    assert cli("--", "touch", str(world.folder / "started")) == 4
+    assert "no steady state" in capsys.readouterr().err
+    assert not (world.folder / "started").exists()
+
+
+@pytest.mark.parametrize("arguments", ["--for=soon", "--for=2d", "--for=1s true", "--expect-loss=x", "no-such-program"])
+def test_bad_input_creates_nothing(world, cli, arguments):
+    assert cli(*arguments.split()) == 4
+    assert list(world.folder.iterdir()) == []
