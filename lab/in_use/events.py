@@ -130,21 +130,21 @@ def schedule(topology: LabTopology, seed: str) -> Iterator[Event]:
 
 
 def _rounds(topology: LabTopology, random: Random) -> Iterator[Event]:
-    """Yield each action once per round, so that a short run sees all. Only the first round restarts an API server."""
-    recurring: list[Action] = [
+    """Yield each action in the first round, so that a short run sees all. Later rounds affect only other teams."""
+    actions: list[Action] = [
         Evict(RUN),
         Evict("k8s-app=kube-dns"),
         RollOut("/apis/apps/v1/namespaces/kube-system/deployments/coredns"),
         RollOut(CNI_AGENTS[topology.cni]),
         *_ON_TENANTS,
+        RestartApiServer(),
     ]
-    actions: list[Action] = [*recurring, RestartApiServer()]
     at = 0.0
     while True:
         for action in random.sample(actions, len(actions)):
             at += random.uniform(*INTERVAL_S)
             yield Event(at, random.choice(topology.regions), action)
-        actions = recurring
+        actions = [*_ON_TENANTS]
 
 
 @contextmanager
