@@ -162,6 +162,7 @@ class ClusterDouble:
         """Run a workload statement on SQLite."""
         if client.rows is None:
             client.rows = sqlite3.connect(self.rows, timeout=20, isolation_level=None, check_same_thread=False)
+            client.rows.execute("PRAGMA synchronous = OFF")
         text = re.sub(r" DEFAULT gen_random_uuid\(\)", "", text).replace("$", "?")
         text = text.replace("id uuid PRIMARY KEY, name", "id INTEGER PRIMARY KEY, name")
         values = [int(each) if each is not None and re.fullmatch(r"-?\d+", each) else each for each in arguments]

@@ -96,14 +96,17 @@ def cluster(request, tmp_path):
 
 
 @pytest.fixture
-def servers(cluster, certificates):
-    """Local ports by (host, port)."""
-    with served(cluster, certificates) as ports:
+def servers(cluster, certificates, monkeypatch):
+    """Local ports by (host, port). The consoles' handshakes would take half the time; test_contract.py has them."""
+    plaintext = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    plaintext.wrap_socket = lambda connection, **_: connection
+    monkeypatch.setattr("meshproof.probes.database.https._client_context", lambda _: plaintext)
+    with served(cluster, certificates, https=False) as ports:
         yield ports
 
 
 @contextmanager
-def served(cluster, certificates):
+def served(cluster, certificates, *, https=True):
     contexts, *_ = certificates
     ports, running = {}, []
     for region in REGIONS:
@@ -114,7 +117,8 @@ def served(cluster, certificates):
             console = ThreadingHTTPServer(
                 ("127.0.0.1", 0), partial(ConsoleHandler, partial(cluster.page, region, ordinal))
             )
-            console.socket = contexts[region].wrap_socket(console.socket, server_side=True)
+            if https:
+                console.socket = contexts[region].wrap_socket(console.socket, server_side=True)
             start_server(console)
             running.append(console)
             pod = f"cockroachdb-{ordinal}.cockroachdb.{region}.svc.cluster.local"
