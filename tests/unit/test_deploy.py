@@ -1,6 +1,6 @@
 """Static checks of examples/deploy/.
 
-tests/lab/calico/test_ci_templates.py and tests/clouds/test_cronjob.py run them.
+tests/lab/two_regions/test_ci_templates.py and tests/clouds/test_cronjob.py run them.
 """
 
 import subprocess
