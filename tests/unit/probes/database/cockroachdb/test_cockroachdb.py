@@ -29,7 +29,7 @@ from meshproof.suites.formation.test_client_access import (
 from meshproof.suites.mtu.test_path_mtu import test_large_rows_cross_between_regions
 from tests.unit.analysis.formation.database_world import workloads
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Range
-from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, LocalDialer, adapter
+from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, LocalDialer, adapter, served
 
 TIMEOUT = timedelta(seconds=10)
 THROTTLED = ("XXC02", "No license installed. The maximum number of concurrently open transactions has been reached.")
@@ -385,10 +385,16 @@ def test_drops_only_its_own_and_abandoned_databases(cluster, database):
     assert set(cluster.databases) == kept
 
 
+@pytest.fixture
+def tls_servers(cluster, certificates):
+    with served(cluster, certificates) as ports:
+        yield ports
+
+
 @newest_release
-def test_randomly_named_pods_without_login(cluster, servers, certificates, plan, monkeypatch):
+def test_randomly_named_pods_without_login(cluster, tls_servers, certificates, plan, monkeypatch):
     pods = [f"cockroachdb-x7k{number}" for number in range(3)]
-    dialer = LocalDialer({(host.replace("db-", "db-x7k"), port): local for (host, port), local in servers.items()})
+    dialer = LocalDialer({(host.replace("db-", "db-x7k"), port): local for (host, port), local in tls_servers.items()})
     monkeypatch.setattr(observer, "member_cache", lambda _: MemberCache(plan, lambda _: pods))
     monkeypatch.setattr(observer, "read_ca_bundle", lambda _: Path(certificates[1].ca_file).read_text())
     for outcome in (Outcome.MET, Outcome.VIOLATED):
