@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from types import SimpleNamespace
 
 import pytest
-from tenacity import wait_none
+from tenacity import wait_fixed, wait_none
 
 from meshproof import polling
 from meshproof.analysis.routing.convergence import check_convergence
@@ -59,6 +59,15 @@ def churn():
     return PodChurn(FakeMesh(), ProbeSet("run-1", "meshproof", "2026-11-22T12:00:00+00:00", PODS))
 
 
+@pytest.fixture
+def polling_clock(monkeypatch):
+    """Let time pass only between polls, so that the samples do not depend on the load of the machine."""
+    slept = []
+    monkeypatch.setattr("time.sleep", slept.append)
+    monkeypatch.setattr("time.monotonic", lambda: sum(slept))
+    monkeypatch.setattr(polling, "POLL_BACKOFF", wait_fixed(SHORT_BUDGET / 10))
+
+
 def scripted(*results):
     """Return a condition that yields the results in order, repeats the last, and raises any that is an exception."""
     remaining = list(results)
@@ -86,7 +95,7 @@ def test_requires_two_consecutive_samples(churn):
     assert check_convergence("converges", churn.history).outcome is Outcome.MET
 
 
-def test_no_convergence_is_violated(churn):
+def test_no_convergence_is_violated(churn, polling_clock):
     churn.await_convergence("block", PODS[2:3], scripted(False), appears=True, budget=SHORT_BUDGET)
     verdict = check_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.VIOLATED
@@ -116,7 +125,7 @@ def test_addition_then_removal(churn):
     assert verdict.examined == 4
 
 
-def test_samples_invariants_continuously(churn):
+def test_samples_invariants_continuously(churn, polling_clock):
     invariants = [("a pod", PODS[:1], scripted(True)), ("a block", PODS[2:], scripted(True, True, False, True))]
     churn.watch(invariants, duration=SHORT_BUDGET)
     assert {(sample.observer, sample.subject) for sample in churn.history.samples} == {
