@@ -136,7 +136,7 @@ class FactCache:
             marker.unlink()
         self._raise_if_cancelled()
         for gap in getattr(facts, "gaps", ()):
-            log.info("gap in the %s facts: %s", family, gap)
+            log.info("gap in the %s facts: %s: %s: %s", family, gap.region or "all regions", gap.subject, gap.error)
         write_facts(self.file(family), facts)
         self._failure_file(family).unlink(missing_ok=True)
         self._remember(family, facts)

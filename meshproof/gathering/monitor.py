@@ -12,7 +12,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import excluding_label
 from meshproof.kube.view import NODES, PODS, ClusterView
-from meshproof.logs import ignore_errors
+from meshproof.logs import ignore_errors, log
 from meshproof.model.changes import ClusterChange, Dependency
 from meshproof.model.plan import Plan
 from meshproof.probes.runtime.clusters import Clusters
@@ -30,12 +30,12 @@ _API_SERVER = "the API server"
 class ChangeTracker:
     """Turns the updates of one cluster's pods and nodes into `changes`. Not thread-safe. `kind` is PODS or NODES."""
 
-    def __init__(self, plan: Plan, region: str, run: str, log: ChangeLog) -> None:
+    def __init__(self, plan: Plan, region: str, run: str, change_log: ChangeLog) -> None:
         self.changes: list[ClusterChange] = []
         self._plan = plan
         self._region = region
         self._run = run
-        self._log = log
+        self._log = change_log
         self._unfinished: dict[str, int] = {}  # the index in `changes`, by subject
 
     def add_existing(self, kind: str, item: KubeObject, now: datetime) -> None:
@@ -87,6 +87,7 @@ class ChangeTracker:
         self._end(subject, now, completed=False)
         self._unfinished[subject] = len(self.changes)
         description = f"{subject} {event.value}"
+        log.info("observed a change in %s: %s", self._region, description)
         self.changes.append(ClusterChange(self._region, description, dependency, now, deadline, completed=False))
 
     def _end(self, subject: str, now: datetime, *, completed: bool) -> None:
@@ -105,9 +106,9 @@ def _is_own(item: KubeObject) -> bool:
 class ChangeMonitor:
     """Keeps the change log current, with one thread per cluster, until it is stopped or the log is closed."""
 
-    def __init__(self, clusters: Clusters, log: ChangeLog) -> None:
+    def __init__(self, clusters: Clusters, change_log: ChangeLog) -> None:
         self._clusters = clusters
-        self._log = log
+        self._log = change_log
         self._stopped = threading.Event()
         self._lock = threading.Lock()  # for the fields below
         self._trackers: dict[ClusterView, ChangeTracker] = {}

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from meshproof.logs import ignore_errors
+from meshproof.logs import ignore_errors, log
 from meshproof.model.changes import ClusterChange, DiscardedResult
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.files import write_files, write_text
@@ -41,6 +41,8 @@ class ChangeLog:
 
     def add_discarded(self, *results: DiscardedResult) -> None:
         """Record the results that a repetition replaces."""
+        for result in results:
+            log.info("discarded a result of %s, because the clusters changed: %s", result.check, result.observed)
         with lock_file(self._lock):
             history = self.read()
             write_text(self._history, to_json(replace(history, discarded=(*history.discarded, *results))))
