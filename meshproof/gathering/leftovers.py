@@ -9,6 +9,7 @@ from meshproof.logs import log
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.resources import KubeResource, Resource, ResourceEvent, SqlDatabase
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.provision.outages import lease
 
 
 def leftover_databases(events: Sequence[ResourceEvent]) -> Iterator[str]:
@@ -19,23 +20,32 @@ def leftover_databases(events: Sequence[ResourceEvent]) -> Iterator[str]:
 
 
 def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Iterator[str]:
-    """Describe the Kubernetes objects that still exist, or whose absence cannot be confirmed: one line per region."""
-    pending = grouped((each.region, each) for each in _not_deleted(events) if isinstance(each, KubeResource))
+    """Describe the Kubernetes objects that still exist, or whose absence cannot be confirmed, by region."""
     created = {event.resource.name for event in events if not event.deleted}
+    by_region = grouped((each.region, each) for each in _not_deleted(events) if isinstance(each, KubeResource))
+    pending = {region: _without_garbage(resources, created) for region, resources in by_region.items()}
     for region, found in clusters.each(pending, str, lambda cluster, region: _existing(cluster, pending[region])):
-        existing = pending[region] if isinstance(found, ProbeError) else found
-        gone = created - {each.name for each in existing}
-        # The garbage collector deletes an object when its owners are gone.
-        left = [each for each in existing if not (each.owners and gone.issuperset(each.owners))]
+        left = pending[region] if isinstance(found, ProbeError) else _without_garbage(found, created)
         for each in left:
             log.warning("not removed: %s", each)
-        if left:
-            yield f"{_describe(left)} (in {region}); use `kubectl delete`"
+        for remedy, resources in grouped((_remedy(each), each) for each in left).items():
+            yield f"{_describe(resources)} (in {region}); {remedy}"
+
+
+def _remedy(resource: KubeResource) -> str:
+    """Deleting the Lease would lose the rollbacks that it records."""
+    return "run `meshproof heal FILE`" if resource.path == lease.PATH else "use `kubectl delete`"
 
 
 def _not_deleted(events: Sequence[ResourceEvent]) -> list[Resource]:
     latest = {event.resource: event for event in events}
     return [event.resource for event in latest.values() if not event.deleted]
+
+
+def _without_garbage(existing: Sequence[KubeResource], created: set[str]) -> list[KubeResource]:
+    """Leave out the objects whose owners are gone. The garbage collector deletes them."""
+    gone = created - {each.name for each in existing}
+    return [each for each in existing if not (each.owners and gone.issuperset(each.owners))]
 
 
 def _existing(cluster: Cluster, resources: Sequence[KubeResource]) -> list[KubeResource]:

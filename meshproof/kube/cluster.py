@@ -63,7 +63,8 @@ def _is_read_only(method: str, path: str, query: Mapping[str, str]) -> bool:
     return method == "GET" or "dryRun" in query or path.startswith(REVIEW_GROUPS)
 
 
-def _is_refusal(error: BaseException) -> bool:
+def is_refusal(error: BaseException) -> bool:
+    """Return whether the error of a request shows that it had no effect."""
     return isinstance(error, ApiError) and not error.transient
 
 
@@ -167,7 +168,7 @@ class Cluster:
         if _is_read_only("POST", path, query) or "name" not in metadata or body.get("kind") == "Eviction":
             return self._request("POST", path, query, body)
         owners = tuple(f"{owner['kind'].lower()}s/{owner['name']}" for owner in metadata.get("ownerReferences", ()))
-        with creating(KubeResource(self.region, f"{path}/{metadata['name']}", owners), is_refusal=_is_refusal):
+        with creating(KubeResource(self.region, f"{path}/{metadata['name']}", owners), is_refusal=is_refusal):
             return self._request("POST", path, query, body)
 
     def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:

@@ -18,11 +18,12 @@ from functools import partial
 from http import HTTPStatus
 
 from meshproof.concurrency import map_concurrently
-from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.cluster import Cluster, KubeObject, is_refusal
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.labels import LEASE_NAME, LEASE_NAMESPACE
 from meshproof.logs import ignore_errors
 from meshproof.model.fleet import ClusterHandle
+from meshproof.model.resources import KubeResource, creating
 from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError, require_valid_credential
@@ -154,7 +155,8 @@ class DisruptionLease:
         }
         with connected(handle, OutageError) as api:
             try:
-                api.update(PATH, lease)  # also creates it; unlike a POST, RBAC can restrict that to one name
+                with creating(KubeResource(handle.region, PATH), is_refusal=is_refusal):
+                    api.update(PATH, lease)  # also creates it; unlike a POST, RBAC can restrict that to one name
             except ApiError:
                 if _holder_of(current := _read(api)) not in (previous, self._holder):
                     raise _held_error(handle, current) from None

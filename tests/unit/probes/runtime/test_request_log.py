@@ -12,6 +12,7 @@ from meshproof.model.resources import ResourceEvent
 from meshproof.probes.database import temporary
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.provision.outages import OutageError, lease
 from meshproof.storage.run_folder import begin_run
 from meshproof.storage.run_log import log_to_run, read_events
 from tests.topologies import aws_calico
@@ -63,7 +64,7 @@ def test_requests_retries_and_changes_are_logged_without_bodies(run, api, cluste
     assert "a body" not in text
 
 
-def test_an_object_is_left_until_it_or_its_owner_is_deleted(api, cluster, left):
+def test_an_object_is_left_until_it_or_its_owner_is_deleted(run, api, cluster, left):
     cluster.create(PODS, POD)
     cluster.create(SERVICES, {"metadata": {"name": "p", "ownerReferences": [{"kind": "Pod", "name": "p"}]}})
     api.responses = {f"{PODS}/p": [(403, {})]}
@@ -71,7 +72,9 @@ def test_an_object_is_left_until_it_or_its_owner_is_deleted(api, cluster, left):
         cluster.delete(f"{PODS}/p")
     assert left() == "pods a/p; services a/p"
     cluster.delete(f"{PODS}/p")
+    before = run.log.read_text()
     assert left() == ""
+    assert run.log.read_text() == before, "no request is needed"
 
 
 @pytest.mark.parametrize(
@@ -83,6 +86,17 @@ def test_an_object_is_left_unless_its_absence_is_known(api, cluster, left, creat
     with suppress(ApiError):
         cluster.create(PODS, POD)
     assert left() == expected
+
+
+@pytest.mark.parametrize(("taken", "deleted", "is_left"), [(201, 200, False), (201, 403, True), (409, 200, False)])
+def test_a_lease_that_was_not_released_is_left_for_heal(run, api, clusters, taken, deleted, is_left):
+    held = {"metadata": {}, "spec": {"holderIdentity": "run" if taken == 201 else "another"}}
+    api.objects[lease.PATH] = held
+    api.responses = {lease.PATH: [(404, {}), (taken, held), (200, held), (200, held), (deleted, {})]}
+    with suppress(OutageError), lease.DisruptionLease(clusters.fleet.clusters, "run").held():
+        pass
+    remedies = [line.partition("; ")[2] for line in leftover_objects(read_events(run, ResourceEvent), clusters)]
+    assert remedies == (["run `meshproof heal FILE`"] if is_left else [])
 
 
 def test_a_database_is_left_unless_it_was_refused_or_dropped(run):
