@@ -51,6 +51,14 @@ class AgentResult(TypedDict):
     control_failure: str
 
 
+class AgentBug(TypedDict):
+    """An unexpected exception: the name of its type, and where it was raised, as "MODULE:LINE"."""
+
+    exception: str
+    location: str
+    traceback: str
+
+
 # Probes
 
 

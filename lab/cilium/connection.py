@@ -15,6 +15,7 @@ from grpclib.exceptions import StreamTerminatedError
 from grpclib.protocol import H2Protocol
 
 from meshproof.lab.runtime import netns
+from meshproof.probes.agent.tls import load_credential
 
 CONNECT_TIMEOUT_S = 2.0
 HANDSHAKE_TIMEOUT_S = 10.0
@@ -99,12 +100,7 @@ def tls_context(tls: TlsCredentials) -> ssl.SSLContext:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["h2"])
         if tls.certificate or tls.key:
-            # The ssl module loads keys only from files. A memfd keeps the key off the disk.
-            descriptor = os.memfd_create("client", os.MFD_CLOEXEC)
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(tls.certificate + b"\n" + tls.key)
-                file.flush()
-                context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+            load_credential(context, (tls.certificate + b"\n" + tls.key).decode(errors="replace"))
     except (ssl.SSLError, ValueError) as error:
         raise BadCertificateError(f"cannot load the client certificates: {_tls_reason(error)}") from error
     return context

@@ -38,6 +38,13 @@ def report_bug(component: str, error: BaseException) -> str:
     return summary
 
 
+def report_remote_bug(component: str, *, exception: str, location: str, traceback: str) -> str:
+    """Like `report_bug`, for an exception that a process on another machine has described."""
+    summary = f"bug in meshproof: {component} raised {exception} at {location}"
+    log.error("%s\n%s", summary, traceback, extra={"event": Bug(summary)})
+    return summary
+
+
 def as_inconclusive(error: Exception, *, component: str, context: str) -> RequirementInconclusive:
     """Log why a component produced no facts, and return the error for the checks that need them.
 

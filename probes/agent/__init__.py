@@ -14,6 +14,8 @@ Response, on stdout after `\x1eRESULT <length> `:
 
     {"operations": [result, ...], "control_failure": reason or ""}
 
+After an unexpected exception, the agent writes `\x1eBUG ` and a `messages.AgentBug` instead, and exits with 1.
+
 `multiplexer` carries many such exchanges over one exec stream.
 
 Operations run in order; one that fails yields {"error": text} and does not stop the others. `control` is the pod's own

@@ -9,6 +9,7 @@ import time
 
 from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE
 from meshproof.probes.agent.postgres import PG_TLS_REQUEST, log_in
+from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.agent.tls import connect_target, receive_within, start_tls
 from meshproof.probes.messages import AuthenticateRequest, Handshake, HandshakesResult, HandshakeTarget
 
@@ -19,8 +20,6 @@ def authenticate(operation: AuthenticateRequest, deadline: float) -> HandshakesR
     Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
     If the server accepts a connection and then stalls, they start again, once, so that the controls enclose them all.
     """
-    import threading  # slow to import and rarely needed
-
     results: list[Handshake] = [{"outcome": INCONCLUSIVE} for _ in operation["targets"]]
     by_port: dict[tuple[str, int], list[int]] = {}
     for index, target in enumerate(operation["targets"]):
@@ -38,11 +37,7 @@ def authenticate(operation: AuthenticateRequest, deadline: float) -> HandshakesR
                 return
             timed_out = results[index]["outcome"] == DROPPED
 
-    threads = [threading.Thread(target=attempt_port, args=(indexes,)) for indexes in by_port.values()]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    run_in_threads(attempt_port, by_port.values())
     return {"targets": results}
 
 

@@ -9,6 +9,7 @@ import socket
 import time
 from typing import Any
 
+from meshproof.probes.agent.bugs import ENVIRONMENT_ERRORS, describe_bug
 from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 from meshproof.probes.messages import DaemonRequest, DaemonSpec, DaemonState
 
@@ -99,8 +100,12 @@ def query_daemon(name: str, command: bytes, deadline: float, minimum: float = CO
         while True:
             data = sock.recv(BUFFER)
             if not data:
-                return json.loads(response)
+                break
             response += data
+    try:
+        return json.loads(response)
+    except ValueError:  # it was terminated, or its lifetime ended
+        raise OSError("the reply of the daemon is incomplete") from None
 
 
 def check(operation: DaemonRequest, deadline: float) -> DaemonState:
@@ -128,6 +133,8 @@ def start_daemon(daemon_class: type[Daemon], operation: DaemonSpec, deadline: fl
     if not report:
         raise OSError("the daemon exited during startup")
     state: dict[str, Any] = json.loads(report)
+    if "bug" in state:
+        raise RuntimeError("the daemon crashed during startup:\n" + state["error"])
     if "error" in state:
         raise OSError(state["error"])
     return dict(state, started=True)
@@ -153,8 +160,10 @@ def run_daemon(daemon_class: type[Daemon], operation: DaemonSpec, pipe_fd: int) 
         try:
             daemon = daemon_class(operation)
             state = dict(daemon.state())
-        except OSError as error:
+        except ENVIRONMENT_ERRORS as error:
             state = {"error": str(error)}
+        except Exception as error:
+            state = {"error": describe_bug(error)["traceback"], "bug": True}
         os.write(pipe_fd, json.dumps(state).encode())
         os.close(pipe_fd)
         if "error" not in state:

@@ -7,6 +7,7 @@ import time
 
 from meshproof.probes.agent.flows import FLOW_TICK, send_segments, tcp_state
 from meshproof.probes.agent.sockets import BUFFER
+from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.agent.tls import CONNECT_TIMEOUT
 from meshproof.probes.messages import PayloadOutcome, PayloadsRequest, PayloadsResult, PayloadTarget
 
@@ -22,21 +23,17 @@ def payloads(operation: PayloadsRequest, _deadline: float) -> PayloadsResult:
     After a stall, the exchange is repeated with a small MSS as the positive control, at full size, and with a small MSS
     again. Returns {"targets": [[attempt, ...], ...]}.
     """
-    import threading  # slow to import and rarely needed
-
     results: list[list[PayloadOutcome]] = [[] for _ in operation["targets"]]
 
-    def attempt(target: PayloadTarget, attempts: list[PayloadOutcome]) -> None:
+    def attempt(index: int) -> None:
+        target = operation["targets"][index]
+        attempts = results[index]
         for mss in (0, CONTROL_MSS, 0, CONTROL_MSS):
             attempts.append(exchange_payload(target, mss, operation["timeout"]))
             if attempts[-1]["outcome"] != ("answered" if mss else "stalled"):
                 return
 
-    threads = [threading.Thread(target=attempt, args=item) for item in zip(operation["targets"], results)]  # noqa: B905 (3.8 has no strict)
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    run_in_threads(attempt, range(len(results)))
     return {"targets": results}
 
 

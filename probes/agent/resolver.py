@@ -12,6 +12,7 @@ from meshproof.probes.agent.dns_messages import build_dns_query, parse_dns_respo
 from meshproof.probes.agent.dns_probes import DnsBatch, DnsOverTcp
 from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 from meshproof.probes.agent.tcp import TcpBatch
+from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.messages import (
     BatchSpec,
     DnsAnswer,
@@ -115,8 +116,6 @@ def resolve(operation: ResolveRequest, deadline: float) -> ResolveResult:
 
     getaddrinfo cannot be cancelled, so lookups that exceed `timeout` are abandoned.
     """
-    import threading  # slow to import and rarely needed
-
     names = operation["names"]
     results: dict[str, Lookup] = {}
     until = min(deadline, time.monotonic() + operation.get("timeout", 10.0))
@@ -129,13 +128,11 @@ def resolve(operation: ResolveRequest, deadline: float) -> ResolveResult:
             lookup["addresses"] = [str(row[4][0]) for row in rows]
         except OSError as error:
             lookup["error"] = error.strerror or str(error)
+        except UnicodeError:  # a label is empty or too long
+            lookup["error"] = "not a valid DNS name"
         results[name] = {**lookup, "seconds": time.monotonic() - started}
 
-    threads = [threading.Thread(target=look_up, args=(name,), daemon=True) for name in dict.fromkeys(names)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(max(0.0, until - time.monotonic()))
+    run_in_threads(look_up, dict.fromkeys(names), until)
     timed_out: Lookup = {"addresses": [], "error": "no answer in time", "seconds": operation.get("timeout", 10.0)}
     try:
         with open(RESOLV_CONF, encoding="utf-8", errors="replace") as file:

@@ -11,6 +11,7 @@ from typing import Any, BinaryIO, Callable
 from meshproof.probes.agent.authentication import authenticate
 from meshproof.probes.agent.background import check
 from meshproof.probes.agent.batch import EventLoop
+from meshproof.probes.agent.bugs import BUG_MARK, ENVIRONMENT_ERRORS, describe_bug
 from meshproof.probes.agent.capture import capture, send
 from meshproof.probes.agent.clocks import clock
 from meshproof.probes.agent.flows import flow_loss, hold_idle
@@ -111,6 +112,14 @@ def main(source: BinaryIO, sink: BinaryIO) -> None:
     request = json.loads(source.read(int(source.readline())))
     # Guarantees termination even if the runner is lost.
     signal.setitimer(signal.ITIMER_REAL, request["deadline"] + 2 * CONTROL_TIMEOUT + HARD_STOP)
-    result = json.dumps(run(request), separators=(",", ":")).encode()
+    try:
+        result = json.dumps(run(request), separators=(",", ":")).encode()
+    except ENVIRONMENT_ERRORS:
+        raise
+    except Exception as error:
+        # Not on stderr, which concurrent requests share and which may arrive after the exit code.
+        sink.write(BUG_MARK + json.dumps(describe_bug(error)).encode() + b"\n")
+        sink.flush()
+        raise
     sink.write(RESULT_MARK + b"%d " % len(result) + result + b"\n")
     sink.flush()

@@ -6,10 +6,11 @@ import errno
 import os
 import socket
 import time
-from typing import Any
+from typing import IO, Any
 
 from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, classify_errno
 from meshproof.probes.agent.sockets import connect
+from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.messages import Handshake, HandshakesResult, HandshakeTarget, TlsRequest
 
 CONNECT_TIMEOUT = 3.0  # seconds; allows for a SYN retransmission, and the kernel of a busy server still replies
@@ -19,18 +20,13 @@ TLS_CERTIFICATE = 11  # type of the handshake message (RFC 5246, 7.4.2; RFC 8446
 
 def tls(operation: TlsRequest, deadline: float) -> HandshakesResult:
     """Run `handshake` concurrently for `targets`, with `timeout` and `alert_timeout`; return {"targets": [...]}."""
-    import threading  # slow to import and rarely needed
-
     results: list[Handshake] = [{"outcome": INCONCLUSIVE} for _ in operation["targets"]]
 
-    def attempt(index: int, target: HandshakeTarget) -> None:
+    def attempt(index: int) -> None:
+        target = operation["targets"][index]
         results[index] = handshake(target, operation["timeout"], operation["alert_timeout"], deadline)
 
-    threads = [threading.Thread(target=attempt, args=item) for item in enumerate(operation["targets"])]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    run_in_threads(attempt, range(len(results)))
     return {"targets": results}
 
 
@@ -116,14 +112,25 @@ def start_tls(sock: Any, target: HandshakeTarget, certificates: list[bytes]) -> 
     # A private attribute of CPython 3.8 and later: no public API returns the chain of a failed handshake.
     context._msg_callback = on_message  # type: ignore[attr-defined]
     if target.get("certificate"):
-        # ssl loads keys only from files; a memfd keeps the key off the disk.
-        memfd = os.memfd_create("certificate")
-        try:
-            os.write(memfd, ("%s%s" % (target["certificate"], target["key"])).encode("ascii"))
-            context.load_cert_chain("/proc/self/fd/%d" % memfd)
-        finally:
-            os.close(memfd)
+        load_credential(context, "%s%s" % (target["certificate"], target["key"]))
     return context.wrap_socket(sock, server_hostname=target["name"])
+
+
+def load_credential(context: Any, pem: str) -> None:
+    """Load a certificate and its key into an SSLContext, which reads only files, without writing to a disk."""
+    with open_memory_file() as file:
+        file.write(pem.encode("utf-8"))
+        file.flush()
+        context.load_cert_chain("/proc/self/fd/%d" % file.fileno())
+
+
+def open_memory_file() -> IO[bytes]:
+    """Open an unnamed file in memory."""
+    if hasattr(os, "memfd_create"):  # absent if Python was built for glibc before 2.27
+        return os.fdopen(os.memfd_create("certificate"), "wb")
+    import tempfile
+
+    return tempfile.TemporaryFile(dir="/dev/shm")
 
 
 def receive_within(sock: Any, seconds: float) -> bytes | None:

@@ -13,7 +13,9 @@ from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.kube.exec import ExecResult, StdoutHandler
 from meshproof.kube.retries import RequestPolicy
 from meshproof.logs import log_unparsed, timed
-from meshproof.probes.messages import AgentRequest, AgentResult, BatchResult, ColumnName, Response
+from meshproof.model.bugs import report_remote_bug
+from meshproof.model.verdict import GapReason
+from meshproof.probes.messages import AgentBug, AgentRequest, AgentResult, BatchResult, ColumnName, Response
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_bundle import COMMAND, agent_program, framed
 from meshproof.probes.runtime.ops import Operation
@@ -25,6 +27,7 @@ SIGNALLED = 128
 """Exit codes above this one mean that a signal ended the process."""
 
 RESULT_MARK = b"\x1eRESULT "
+BUG_MARK = b"\x1eBUG "
 CLOCK_MARK = b"\x1eCLOCK\n"
 """The agent's request for the runner's time."""
 ROUND_MARK = b"\x1eROUND "
@@ -35,7 +38,7 @@ MULTIPLEX_COMMAND = [*COMMAND, "multiplex"]
 
 
 class AgentCrashed(ProbeError):  # noqa: N818
-    """The agent could not start, or raised an exception. The message includes the end of its stderr."""
+    """The agent could not start, or raised an exception. The message names the bug, or has the end of its stderr."""
 
 
 class CommandExecutor(Protocol):
@@ -176,6 +179,7 @@ def read_result(pod: str, completed: ExecResult) -> AgentResult:
     """Parse the last result on stdout. Raises ExecFailed if it is missing or truncated, AgentCrashed after an error."""
     stderr = completed.stderr[-800:].decode("utf-8", "replace").strip()
     if completed.exit_code:
+        _raise_if_bug(completed.stdout)
         log_unparsed("the agent", completed.stderr, f"{pod}: exit code {completed.exit_code}")
         kind = ExecFailed if completed.exit_code > SIGNALLED else AgentCrashed
         raise kind(f"{pod}: the agent exited with code {completed.exit_code}: {stderr or 'no error output'}")
@@ -187,6 +191,14 @@ def read_result(pod: str, completed: ExecResult) -> AgentResult:
         raise ExecFailed(f"{pod}: the result is truncated ({len(body)} of {int(size)} bytes)")
     result: AgentResult = json.loads(body[: int(size)])
     return result
+
+
+def _raise_if_bug(stdout: bytes) -> None:
+    description, complete, _rest = stdout.partition(BUG_MARK)[2].partition(b"\n")
+    if complete:
+        bug: AgentBug = json.loads(description)
+        summary = report_remote_bug("the probe agent", **bug)
+        raise AgentCrashed(f"{summary}; see run.log", GapReason.BUG)
 
 
 def column(batch: BatchResult, name: ColumnName) -> list[Any]:

@@ -49,4 +49,4 @@ def run_request(prefix, request):
         ours.sendall(request)
         ours.shutdown(socket.SHUT_WR)
         output = response.read()
-    return ExecResult(0, output, b"") if RESULT_MARK in output else ExecResult(1, b"", output)
+    return ExecResult(0, output, b"") if RESULT_MARK in output else ExecResult(1, output, output)

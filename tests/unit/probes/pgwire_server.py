@@ -10,6 +10,8 @@ import struct
 import threading
 from contextlib import suppress
 
+from meshproof.probes.agent.tls import load_credential
+
 SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 
 
@@ -120,12 +122,7 @@ class PgServer:
 def server_context(credential, trusted=None, required=False):
     """Build a server TLS context that verifies clients against the `trusted` CA (PEM)."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    memfd = os.memfd_create("server")
-    try:
-        os.write(memfd, (credential.certificate + credential.key).encode())
-        context.load_cert_chain(f"/proc/self/fd/{memfd}")
-    finally:
-        os.close(memfd)
+    load_credential(context, credential.certificate + credential.key)
     if trusted:
         context.load_verify_locations(cadata=trusted)
         context.verify_mode = ssl.CERT_REQUIRED if required else ssl.CERT_OPTIONAL

@@ -326,7 +326,8 @@ STANDARD_IN_3_8 = {
     "zlib",
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),
     *("collections", "contextlib", "importlib", "json", "marshal", "queue", "re", "signal", "socket"),
-    *("base64", "ssl", "threading"),  # for handshakes
+    *("base64", "ssl", "tempfile", "threading"),  # for handshakes
+    "traceback",  # for bugs
     "ctypes",  # for setns
     *("bisect", "ipaddress"),  # for routing tables
     *("array", "binascii"),  # for captures

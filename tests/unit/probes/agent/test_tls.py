@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from meshproof.probes.agent import tls
 from meshproof.probes.observers.tls.certificates import self_signed_credential
 
 REQUEST = b"hello"
@@ -66,6 +67,15 @@ def test_trusted_client_gets_response(pod, port, server):
     assert base64.b64decode(result["certificate"]) == ssl.PEM_cert_to_DER_cert(credential.certificate)
 
 
+def test_client_certificate_needs_no_memfd(port, server, monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    _, client = server
+    target = {"name": "store", "protocols": ["h2"], "certificate": client.certificate, "key": client.key}
+    with tls.start_tls(socket.create_connection(("127.0.0.1", port)), target, []) as secured:
+        secured.sendall(REQUEST)
+        assert secured.recv(100) == b"welcome"
+
+
 def test_missing_certificate_gets_alert(pod, port):
     result = handshake(pod, port)
     assert "ALERT" in result["alert"]
@@ -100,3 +110,12 @@ def test_connect_to_closed_port(pod):
     (row,) = pod.probe("connect", ["127.0.0.1", closed, ""])
     assert row["outcome"] == "refused"
     assert handshake(pod, closed)["outcome"] == "refused"
+
+
+def test_payload_exchange_counts_a_rejection_as_an_answer(pod, port):
+    server = {"address": "127.0.0.1", "port": port, "tls": True, "size": 4000, "request": REQUEST.hex()}
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        targets = [server, server | {"port": closed.getsockname()[1]}]
+        results = pod.run({"op": "payloads", "targets": targets, "timeout": 5.0}).operations[0]["targets"]
+    assert [attempt["outcome"] for (attempt,) in results] == ["answered", "refused"]

@@ -219,8 +219,8 @@ def test_falls_back_to_source_on_other_python(make_pod, monkeypatch):
         _compile_program.cache_clear()
 
 
-def test_crash_includes_stderr(make_pod):
-    with pytest.raises(AgentCrashed, match="ValueError: unknown operation"):
+def test_crash_names_the_exception(make_pod):
+    with pytest.raises(AgentCrashed, match=r"the probe agent raised ValueError at \S*run\b"):
         make_pod().run({"op": "no such operation"})
 
 

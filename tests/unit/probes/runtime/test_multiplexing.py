@@ -91,7 +91,7 @@ def test_a_pending_request_blocks_no_other_and_survives_its_crash(api, cluster):
     stop = Event()
     with ThreadPoolExecutor() as pool:
         watch = start_watch(pool, cluster, stop)
-        with pytest.raises(AgentCrashed, match="exited with code 1"):
+        with pytest.raises(AgentCrashed, match="bug in meshproof: the probe agent raised ValueError"):
             request(cluster, {"op": "no such operation"})
         assert request(cluster).operations == ()
         stop.set()
