@@ -27,7 +27,7 @@ import pytest
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.view import ClusterView
+from meshproof.kube.rate_limit import TokenBucket
 from meshproof.lab.tools.sweep.failures import INJECTED, REPEAT, Failure, failures_of
 from meshproof.probes.runtime import vantage_point
 from meshproof.probes.runtime.agent_bundle import BOOT, agent_program
@@ -36,6 +36,9 @@ Position: TypeAlias = tuple[str, ...]
 
 _VOLATILE = re.compile(r"-----BEGIN [^\"]*|20\d\d-\d\d-\d\dT[\d:.+]+")
 """Throwaway keys and expiry dates: they differ between two otherwise equal requests."""
+
+_NOT_INTERCEPTED = frozenset({"watch", "_raise_if_gone", "watch_once", "synchronize"})
+"""The functions whose requests are part of another one, or keep the view current in the background."""
 
 _TASK: ContextVar[tuple[Position, Counter[str]]] = ContextVar("task")
 
@@ -135,7 +138,7 @@ class SweepTransport:
         return response
 
     def _http(self, real: Any, cluster: Cluster, method: str, path: str, *rest: Any, **_: Any) -> Any:
-        if {"watch", "_raise_if_gone"}.intersection(_callers()):  # part of another request
+        if _NOT_INTERCEPTED.intersection(_callers()):
             return real()
         content = f"{method} {path} {json.dumps(rest[:2], sort_keys=True)}"
         request = Request("log" if path.endswith("/log") else "api", cluster.region, content)
@@ -203,15 +206,14 @@ def _position() -> Position:
 
 
 def _bypass_view(patch: pytest.MonkeyPatch) -> None:
-    """Make every list a request that can fail, as it is after a watch has broken. Nothing changes meanwhile."""
+    """Make every list a request that can fail, as it is after a watch has broken."""
     patch.setattr(Cluster, "items", lambda cluster, path, **query: cluster.list_pages(path, **query).items)
-    patch.setattr(ClusterView, "mark", lambda *_: 0.0)
-    patch.setattr(ClusterView, "changes", lambda *_, **__: [])
 
 
 def _skip_sleep(patch: pytest.MonkeyPatch) -> None:
     """Let `time.sleep` advance the calling thread's monotonic clock instead of waiting."""
     slept: Counter[int] = Counter()
     monotonic = time.monotonic
+    patch.setattr(TokenBucket, "acquire", lambda _: None)  # it would keep a time that is in the future
     patch.setattr(time, "sleep", lambda seconds: slept.update({threading.get_ident(): seconds}))
     patch.setattr(time, "monotonic", lambda: monotonic() + slept[threading.get_ident()])

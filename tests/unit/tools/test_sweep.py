@@ -2,6 +2,7 @@
 
 import secrets
 from concurrent.futures import ThreadPoolExecutor
+from io import BytesIO
 from types import SimpleNamespace
 
 import pytest
@@ -11,9 +12,11 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError
 from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
+from meshproof.kube.view import PODS, WATCH_PERIOD
 from meshproof.lab.tools.sweep.failures import failures_of
 from meshproof.lab.tools.sweep.recording import SweepRecording
 from meshproof.lab.tools.sweep.replay import ReplayedVerdict, is_flip, sweep
+from meshproof.lab.tools.sweep.transport import SweepTransport
 from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.probes.observers.cilium.api import split_outputs
 
@@ -45,6 +48,16 @@ def test_detects_swallowed_errors(monkeypatch, swallows, flips):
     result = sweep(recording, "nodes")
     assert (result.requests, result.points, result.compound) == (1, 5, 0)
     assert [flip.partition(" | ")[0] for flip in result.flips] == ["X-1 violated -> met"] * flips
+
+
+def test_watch_of_the_view_is_not_a_request_of_the_observer(monkeypatch):
+    cluster = object.__new__(Cluster)
+    cluster.region = "east"
+    monkeypatch.setattr(Cluster, "_send", lambda *_, **__: BytesIO(b'{"type": "BOOKMARK", "object": {}}'))
+    transport = SweepTransport({}, "run", "all")
+    with transport.installed():
+        assert list(cluster.watch_once(PODS, since="1", period=WATCH_PERIOD)) == [("BOOKMARK", {})]
+    assert not transport.counts
 
 
 def judged(outcome, examined=2):
