@@ -125,6 +125,9 @@ class FlowEvaluator:
             budget = f", budget {flow.latency.total_seconds() * 1000:g} ms" if flow.latency else ""
             if flow.latency and (trial.rtt or 0) > flow.latency.total_seconds():
                 return Outcome.VIOLATED, f"{text} at best{budget}", FlowLayer.LATENCY
+            uncompared = attempt.original is None and self._is_predictable(probe)
+            if uncompared and (denial := self._policy.denial_at_real_source(probe)):
+                return Outcome.INCONCLUSIVE, f"open for a test pod, but {denial}", None
             return Outcome.MET, text + budget, None
         if trial.outcome is ProbeOutcome.DROPPED and trial.protocol == "UDP" and not self._witnesses(probe):
             return Outcome.INCONCLUSIVE, f"UDP without an answer proves nothing{self._prediction(probe)}", None

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from meshproof.analysis.flows import FlowEvaluator
 from meshproof.analysis.policy.conformance.observed import resolve_trials
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.decide import Evaluator
@@ -19,12 +20,15 @@ from meshproof.gathering import probe_denial
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import NOT_ADMITTED, OWNED
 from meshproof.model.facts import Gap, PeerKind, PolicyObject, PolicyRemoval, ProbeMode
+from meshproof.model.facts.flows import FlowAttempt, Flows
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Cni
+from meshproof.model.flows import DeclaredFlow
+from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
 from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.network_policy import network_policies
+from meshproof.suites.policy import test_allowed as allowed
 from meshproof.suites.policy import test_coverage as coverage
 from meshproof.suites.policy import test_denied as denied
 from meshproof.suites.policy import test_propagation as propagation
@@ -251,6 +255,24 @@ def test_a_denial_at_our_own_pod_is_no_evidence(cni):
     for name in ("ingress", "egress", "baseline"):
         assert found[name].outcome is Outcome.INCONCLUSIVE
         assert "lockdown" in str(found[name])
+
+
+@pytest.mark.parametrize("cni", Cni)
+@pytest.mark.parametrize(("egress", "outcome"), [([{}], Outcome.MET), ([], Outcome.INCONCLUSIVE)])
+def test_an_admitted_test_pod_does_not_hide_that_the_real_clients_are_denied(cni, egress, outcome):
+    plan = fleet_of(cni).plan
+    of_clients = kubernetes("clients", "web", egress=egress)
+    policies = stored(DEFAULT_DENY[cni], *manifest(cni), *database_policies(ingress=[{}]), of_clients)
+    probes = probed(plan, policies)
+    flow = DeclaredFlow("sql", CLIENT, DATABASE, SQL)
+    trial = world.passed(world.role(EAST, CLIENT), world.member(EAST), SQL)
+    flows = Flows(probes.participants, (trial,), (FlowAttempt(flow.name, trial.source, trial=0),))
+    for verdict in (
+        allowed.test_declared_clients_reach_sql(plan, policies, probes),
+        next(FlowEvaluator(plan, flows, policies).verdicts(flow)),
+    ):
+        assert verdict.outcome is outcome
+        assert ("web/front" in verdict.observed) is (outcome is Outcome.INCONCLUSIVE)
 
 
 def test_the_manifest_need_not_select_a_pod_between_runs():

@@ -42,6 +42,7 @@ from meshproof.analysis.policy.model import (
 from meshproof.analysis.policy.port_classes import partition_ports
 from meshproof.analysis.policy.read import snapshot_of
 from meshproof.analysis.policy.sets import address_number, dual_stack_set, parse_cidr
+from meshproof.analysis.scope import is_probe
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, ProbeMode, ProbeOutcome
 from meshproof.model.formatting import format_list
@@ -246,6 +247,37 @@ class PolicyPredictor:
             if not end.allowed and pod.kind in (PeerKind.ROLE, PeerKind.NO_ROLE) and pod.role != DATABASE:
                 return end
         return None
+
+    def denial_at_real_source(self, flow: ObservedFlow) -> str:
+        """Describe a real pod that may not send a flow that a test pod has sent for its role; "" if there is none.
+
+        Under a default deny, the policies of `meshproof rbac` admit the test pod whether or not the role has its own.
+        """
+        source = flow.source
+        if source.kind is not PeerKind.ROLE or source.role == DATABASE or self._predict(flow) is None:
+            return ""
+        to_test_pod = (flow.target.kind, flow.target.role) == (PeerKind.ROLE, DATABASE)
+        predictor = self._for_real_pods if to_test_pod else self
+        for pod in self._workloads:
+            if (pod.region, pod.role) != (source.region, source.role):
+                continue
+            decision = predictor._decide(ObservedFlow(pod, flow.target, flow.trial))
+            if decision and not decision.egress.allowed:
+                reason = _explain_decider(decision.egress, pod.region)
+                return f"policy denies the egress of the real pod {pod.namespace}/{pod.name} ({reason})"
+        return ""
+
+    @cached_property
+    def _workloads(self) -> list[Participant]:
+        """One of the real pods of each role that have the same namespace, account and labels."""
+        workloads = {}
+        for pod, role in product(self._policies.endpoints, intent_of(self.plan).roles):
+            if pod.address and pod.has_role(role) and not (pod.host_network or is_probe(pod.labels)):
+                key = pod.region, role.name, pod.namespace, pod.service_account, pod.labels
+                workloads[key] = Participant(
+                    pod.region, PeerKind.MEMBER, pod.name, pod.address, role.name, pod.node, pod.namespace
+                )
+        return list(workloads.values())
 
     def disagrees(self, flow: ObservedFlow) -> bool:
         """Return whether the observed result contradicts the prediction."""
