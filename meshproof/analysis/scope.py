@@ -15,6 +15,20 @@ API_SERVICE = ("default", "kubernetes")
 OWN_LABEL_PREFIX = "meshproof/"
 ETCD_PORTS = frozenset({2379, 2380})
 
+PLUGIN_PODS = {
+    "aws-node": "the AWS VPC CNI",
+    "antrea-agent": "Antrea",
+    "calico-node": "Calico",
+    "canal": "Canal",
+    "cilium": "Cilium",
+    "kindnet": "kindnet",
+    "kube-flannel": "Flannel",
+    "kube-ovn-cni": "Kube-OVN",
+    "kube-router": "kube-router",
+    "weave-net": "Weave Net",
+}
+"""CNI plugins by DaemonSet name, which prefixes their pod names."""
+
 _COMPONENTS = ("calico-", "canal", "cilium", "clustermesh-", "kube-dns", "coredns", "node-local-dns", "nodelocaldns")
 _NAME_LABELS = ("k8s-app", "app", "app.kubernetes.io/name")
 
@@ -34,6 +48,13 @@ def declared_roles(plan: Plan) -> list[PolicyRole]:
 def is_component(labels: Iterable[tuple[str, str]]) -> bool:
     """Return whether these are the labels of a pod of the CNI or of DNS. Any team can copy them."""
     return any(key in _NAME_LABELS and value.startswith(_COMPONENTS) for key, value in labels)
+
+
+def cni_plugin_of(pod: Pod) -> str | None:
+    """Return the CNI plugin whose node agent this pod is, or None."""
+    if not pod.host_network:
+        return None
+    return next((plugin for name, plugin in PLUGIN_PODS.items() if pod.name.startswith(f"{name}-")), None)
 
 
 def is_probe(labels: Iterable[tuple[str, str]]) -> bool:
@@ -59,7 +80,7 @@ def restrict_inventory(inventory: Inventory, plan: Plan) -> Inventory:
     """Omit other teams' Services, and reduce their pods to addresses.
 
     Whoever owns it, an object stays if its address is outside the planned CIDRs, which is a fault of the cluster's
-    IPAM, or if it can interfere with a node: a pod in the host network, or with a host port of etcd.
+    IPAM, or if it can interfere with a node: the agent of a CNI plugin, or a pod with a host port of etcd.
     """
     namespaces = {(region.name, name) for region in plan.regions for name in mesh_namespaces(plan, region.name)}
     namespaces |= {
@@ -83,8 +104,8 @@ def restrict_inventory(inventory: Inventory, plan: Plan) -> Inventory:
 
 
 def _pod_matters(pod: Pod, plan: Plan) -> bool:
-    misplaced = pod.ip is not None and not covers(plan.region(pod.region).pod_cidrs, pod.ip)
-    return misplaced or pod.host_network or not ETCD_PORTS.isdisjoint(pod.host_ports)
+    misplaced = pod.ip is not None and not pod.host_network and not covers(plan.region(pod.region).pod_cidrs, pod.ip)
+    return misplaced or cni_plugin_of(pod) is not None or not ETCD_PORTS.isdisjoint(pod.host_ports)
 
 
 def _service_matters(service: Service, plan: Plan) -> bool:
@@ -95,7 +116,7 @@ def _service_matters(service: Service, plan: Plan) -> bool:
 def _addresses(pods: Iterable[Pod]) -> Iterator[PodAddresses]:
     groups = defaultdict(list)
     for pod in pods:
-        if pod.node and pod.ip:
+        if pod.node and pod.ip and not pod.host_network:
             groups[pod.region, pod.node, pod.terminating].append(pod.ip)
     for (region, node, terminating), addresses in groups.items():
         yield PodAddresses(region, node, tuple(addresses), terminating)

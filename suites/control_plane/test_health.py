@@ -10,6 +10,7 @@ from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdi
 from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.analysis.scope import cni_plugin_of
 from meshproof.model.facts import (
     Component,
     Components,
@@ -18,7 +19,6 @@ from meshproof.model.facts import (
     Inventory,
     MeshConfiguration,
     Node,
-    Pod,
     Routing,
 )
 from meshproof.model.facts.findings import describe_node_path, describe_nodes, missing_node_gaps, node_gap
@@ -52,20 +52,6 @@ K3S_REQUIRED = (
         "--disable-network-policy",
     ),
 )
-
-PLUGIN_PODS = {
-    "aws-node": "the AWS VPC CNI",
-    "antrea-agent": "Antrea",
-    "calico-node": "Calico",
-    "canal": "Canal",
-    "cilium": "Cilium",
-    "kindnet": "kindnet",
-    "kube-flannel": "Flannel",
-    "kube-ovn-cni": "Kube-OVN",
-    "kube-router": "kube-router",
-    "weave-net": "Weave Net",
-}
-"""CNI plugins by DaemonSet name, which prefixes their pod names."""
 
 PLUGIN_NAMES = {Cni.CALICO_BGP: "Calico", Cni.CILIUM_CLUSTERMESH: "Cilium", Cni.NATIVE: "the native CNI"}
 OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
@@ -179,7 +165,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
             "two CNI plugins allocate addresses and install routes on the same node",
         )
         for pod in inventory.pods
-        if (plugin := _plugin(pod)) is not None
+        if (plugin := cni_plugin_of(pod)) is not None
         and (plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != PLUGIN_NAMES[plan.cni])
     ]
     for node in nodes:
@@ -281,13 +267,6 @@ def _compatible(versions: Iterable[str]) -> bool:
     numbers = [tuple(map(int, match.groups())) for text in versions if (match := _VERSION.match(text))]
     majors, minors = {number[0] for number in numbers}, [number[1] for number in numbers]
     return len(majors) <= 1 and (not minors or max(minors) - min(minors) <= MAX_MINOR_SKEW)
-
-
-def _plugin(pod: Pod) -> str | None:
-    """Return the CNI plugin whose node agent this pod is, or None."""
-    if not pod.host_network:
-        return None
-    return next((plugin for name, plugin in PLUGIN_PODS.items() if pod.name.startswith(f"{name}-")), None)
 
 
 @requirement("MESH-CP-015", needs=["bgp"])
