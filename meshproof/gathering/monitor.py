@@ -24,6 +24,9 @@ POLL_INTERVAL = timedelta(milliseconds=250)
 
 RECONNECT_INTERVAL = timedelta(seconds=2)
 
+RELIST_INTERVAL = timedelta(seconds=30)
+"""Without the permission to watch, changes show only between two lists of all pods."""
+
 _API_SERVER = "the API server"
 
 
@@ -151,6 +154,8 @@ class ChangeMonitor:
                     self.flush()
                     self._stopped.wait(POLL_INTERVAL.total_seconds())
                 self.flush()
+                if view.is_watch_denied(PODS, NODES):
+                    self._stopped.wait(RELIST_INTERVAL.total_seconds())
             self._stopped.wait(RECONNECT_INTERVAL.total_seconds())
 
     def _connect(self, region: str) -> ClusterView:
@@ -168,7 +173,7 @@ class ChangeMonitor:
 
     def _read_updates(self, view: ClusterView, tracker: ChangeTracker) -> None:
         now = datetime.now(UTC)
-        tracker.set_connected(now, connected=view.is_current(PODS, NODES))
+        tracker.set_connected(now, connected=view.is_current(PODS, NODES) or view.is_watch_denied(PODS, NODES))
         for kind in (PODS, NODES):
             for update in view.changes(kind, self._read_until[view, kind]):
                 tracker.update(kind, update.before, update.after, now)

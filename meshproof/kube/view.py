@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from http import HTTPStatus
 from typing import Protocol
 
 from meshproof.kube.errors import ApiError
@@ -95,6 +96,10 @@ class ClusterView:
         """Return whether these kinds are being watched."""
         return all(self._informers[path].is_current for path in paths)
 
+    def is_watch_denied(self, *paths: str) -> bool:
+        """Return whether one of these kinds may be listed, but not watched."""
+        return any(self._informers[path].watch_denied for path in paths)
+
     def changes(self, path: str, since: float) -> list[Change]:
         """Return the changes of a kind that were seen after a `mark`, oldest first, without a request."""
         return self._informers[path].changes(since)
@@ -120,6 +125,7 @@ class Informer:
     def __init__(
         self, api: ListerWatcher, path: str, transform: Transform, clock: Callable[[], float] = time.monotonic
     ) -> None:
+        self.watch_denied = False
         self._api = api
         self._path = path
         self._transform = transform
@@ -199,12 +205,23 @@ class Informer:
         """Renew the watch until it fails, as with 410 Gone. The next reader lists again, and reports any error."""
         try:
             with ignore_errors(f"watching {self._path}", ApiError):
+                version = version and self._watch_first_period(version)
                 while version:
                     version = self._watch_one_period(version)
         finally:
             with self._lock:
                 if self._watcher is threading.current_thread():
                     self._watcher = None
+
+    def _watch_first_period(self, version: str) -> str:
+        """A server that has just answered the list is not starting, so its 403 means that the permission is missing."""
+        try:
+            version = self._watch_one_period(version)
+        except ApiError as error:
+            self.watch_denied = error.status == HTTPStatus.FORBIDDEN
+            raise
+        self.watch_denied = False
+        return version
 
     def _watch_one_period(self, version: str) -> str:
         """Apply the events of one request. Return the resourceVersion to continue from; "" to stop."""

@@ -85,6 +85,17 @@ def test_lists_again_after_the_watch_breaks(server, end):
     assert changes == [(pod("a"), None), (None, pod("a", uid="2"))]
 
 
+@pytest.mark.parametrize(("periods", "denied"), [(0, True), (1, False)], ids=["no permission", "restart"])
+def test_only_a_refusal_of_the_first_watch_is_a_missing_permission(server, periods, denied):
+    for _ in range(periods):
+        server.now += WATCH_PERIOD.total_seconds()
+        server.watch.events.put(None)
+        server.watch = server.waiting.get(timeout=30)
+    server.watch.events.put(ApiError("east", "GET", 403, "forbidden"))
+    server.watch.thread.join()
+    assert server.informer.watch_denied is denied
+
+
 def test_silent_server_is_an_error_until_it_returns(server):
     server.now += MAX_AGE.total_seconds()
     server.error = DOWN
