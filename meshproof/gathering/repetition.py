@@ -5,10 +5,18 @@ Nothing is repeated for a check that passes, or for one that fails while the obj
 
 import time
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
-from meshproof.model.changes import RECOVERY_TIME, ClusterChange, Dependency, DiscardedResult, Observation
+from meshproof.model.changes import (
+    RECOVERY_TIME,
+    ClusterChange,
+    Dependency,
+    DiscardedResult,
+    FinalViolation,
+    Observation,
+)
+from meshproof.model.verdict import Verdict
 from meshproof.polling import poll
 from meshproof.storage.changes import ChangeLog
 
@@ -29,6 +37,7 @@ class Failure:
 
     check: str
     observed: str
+    violation: Verdict | None = field(default=None, compare=False)
 
 
 def combine(observations: Iterable[Observation]) -> Observation:
@@ -65,17 +74,20 @@ class Repeater:
 
     def select(self, failures: Mapping[Failure, Observation]) -> list[Failure]:
         """Return the failures to observe again, once the clusters have settled. The others are final."""
-        if self._repetitions == MAX_REPETITIONS:
-            return []
         changes = self._log.read().changes
         doubtful: dict[Failure, list[ClusterChange]] = {}
         for failure, observation in failures.items():
             causes = observation.affected_by(changes)
+            if failure.violation and not causes and failure not in self._final:
+                self._log.add_violation(FinalViolation(failure.check, failure.violation))
             if not causes or self._is_confirmed(failure, observation, causes):
                 self._final.add(failure)
             elif failure not in self._final:
                 doubtful[failure] = causes
         if not doubtful:
+            return []
+        if self._repetitions == MAX_REPETITIONS:
+            self._log.add_unsettled(*(failure.check for failure in doubtful))
             return []
         self._repetitions += 1
         self._log.add_discarded(*(_discard(failure, causes) for failure, causes in doubtful.items()))

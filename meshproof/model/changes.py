@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import IntEnum
 
+from meshproof.model.verdict import Verdict
+
 RECOVERY_TIME = timedelta(seconds=20)
 """How long sessions, routes and endpoints may still show the effects of a completed change."""
 
@@ -67,3 +69,11 @@ class DiscardedResult:
     check: str
     observed: str
     changes: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class FinalViolation:
+    """A violation that no change explains. It stands even if its facts are gathered again for another check."""
+
+    check: str
+    verdict: Verdict

@@ -18,17 +18,21 @@ def describe_changes(run: Run) -> list[str]:
 def with_repetitions(results: Iterable[CheckResult], run: Run) -> list[CheckResult]:
     """Add a remark on each discarded result that differs from the last, and cite superseded facts by their copy."""
     log = ChangeLog(run)
-    discarded = log.read().discarded
-    if not discarded:
+    history = log.read()
+    if not history.discarded:
         return list(results)
 
     def annotate(result: CheckResult) -> CheckResult:
-        earlier = {each.observed: each.changes for each in discarded if each.check == result.nodeid}
+        earlier = {each.observed: each.changes for each in history.discarded if each.check == result.nodeid}
         remarks = tuple(
             f"observed again, because the clusters changed ({format_list(changes)}); before: {observed}"
             for observed, changes in earlier.items()
             if observed != result.reason
         )
+        if result.nodeid in history.unsettled:
+            remarks += (
+                "the clusters were still changing during the last repetition; run again when they have settled",
+            )
         return replace(result, warnings=result.warnings + remarks, evidence=tuple(map(log.locate, result.evidence)))
 
     return list(map(annotate, results))

@@ -4,7 +4,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from meshproof.logs import ignore_errors, log
-from meshproof.model.changes import ClusterChange, DiscardedResult
+from meshproof.model.changes import ClusterChange, DiscardedResult, FinalViolation
+from meshproof.model.verdict import Verdict
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.files import write_files, write_text
 from meshproof.storage.locks import lock_file
@@ -18,6 +19,9 @@ class History:
 
     changes: tuple[ClusterChange, ...] = ()
     discarded: tuple[DiscardedResult, ...] = ()
+    violations: tuple[FinalViolation, ...] = ()
+    unsettled: tuple[str, ...] = ()
+    """The checks whose last repetition also failed during a change."""
 
 
 class ChangeLog:
@@ -46,6 +50,22 @@ class ChangeLog:
         with lock_file(self._lock):
             history = self.read()
             write_text(self._history, to_json(replace(history, discarded=(*history.discarded, *results))))
+
+    def add_violation(self, violation: FinalViolation) -> None:
+        """Record a violation that later facts must not replace."""
+        with lock_file(self._lock):
+            history = self.read()
+            write_text(self._history, to_json(replace(history, violations=(*history.violations, violation))))
+
+    def final_violation(self, check: str) -> Verdict | None:
+        """Return the first violation that was recorded for a check."""
+        return next((each.verdict for each in self.read().violations if each.check == check), None)
+
+    def add_unsettled(self, *checks: str) -> None:
+        """Record the checks that have run out of repetitions."""
+        with lock_file(self._lock):
+            history = self.read()
+            write_text(self._history, to_json(replace(history, unsettled=(*history.unsettled, *checks))))
 
     def announce_deletion(self, path: str) -> None:
         """Record that the run itself is about to delete the object at an API path. Never raises: cleanup uses it."""

@@ -179,3 +179,4 @@ def test_repetitions_are_bounded(log):
     run = Simulation(log, [(second, second) for second in range(0, 1000, 10)])
     repeated = [run.repeats(Failure("test_it", str(number))) for number in range(MAX_REPETITIONS + 1)]
     assert repeated == [True] * MAX_REPETITIONS + [False]
+    assert log.read().unsettled == ("test_it",)
