@@ -79,7 +79,7 @@ class Repeater:
         for failure, observation in failures.items():
             causes = observation.affected_by(changes)
             if failure.violation and not causes and failure not in self._final:
-                self._log.add_violation(FinalViolation(failure.check, failure.violation))
+                self._log.add_violation(FinalViolation.of(failure.check, failure.violation))
             if not causes or self._is_confirmed(failure, observation, causes):
                 self._final.add(failure)
             elif failure not in self._final:

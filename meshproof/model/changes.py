@@ -1,10 +1,12 @@
 """Changes of the clusters during a run, and the observations that were repeated because of them."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import IntEnum
+from typing import Self
 
+from meshproof.model.subjects import Location, Subject, locate
 from meshproof.model.verdict import Verdict
 
 RECOVERY_TIME = timedelta(seconds=20)
@@ -77,3 +79,19 @@ class FinalViolation:
 
     check: str
     verdict: Verdict
+    locations: tuple[Location, ...]
+    """Those of the findings, whose subjects are stored as text."""
+
+    @classmethod
+    def of(cls, check: str, verdict: Verdict) -> Self:
+        """Prepare a verdict for storage."""
+        return cls(check, verdict, tuple(locate(finding.subject) for finding in verdict.findings))
+
+    def located_verdict(self) -> Verdict:
+        """Return the verdict with the places of its findings."""
+        findings = []
+        for finding, location in zip(self.verdict.findings, self.locations, strict=True):
+            subject = Subject(finding.subject)
+            subject.location = location
+            findings.append(replace(finding, subject=subject))
+        return replace(self.verdict, findings=tuple(findings))

@@ -59,7 +59,7 @@ class ChangeLog:
 
     def final_violation(self, check: str) -> Verdict | None:
         """Return the first violation that was recorded for a check."""
-        return next((each.verdict for each in self.read().violations if each.check == check), None)
+        return next((each.located_verdict() for each in self.read().violations if each.check == check), None)
 
     def add_unsettled(self, *checks: str) -> None:
         """Record the checks that have run out of repetitions."""

@@ -12,6 +12,8 @@ from meshproof.kube.labels import OWNED, ROLE, RUN
 from meshproof.kube.view import NODES, PODS
 from meshproof.model.changes import ClusterChange, Dependency, Observation
 from meshproof.model.plan import CLIENT
+from meshproof.model.subjects import NodeRef, locate
+from meshproof.model.verdict import Finding, conclude
 from meshproof.storage.changes import ChangeLog
 from meshproof.storage.run_folder import Run
 from tests.topologies import aws_calico
@@ -143,6 +145,14 @@ def test_failure_without_a_related_change_is_final(log):
     assert not Simulation(log, [(-100, -90)]).repeats()
     assert not Simulation(log, [(1, 2)], Dependency.SERVICES).repeats(dependency=Dependency.NETWORK)
     assert log.read().discarded == ()
+
+
+def test_final_violation_keeps_its_place(log):
+    subject = NodeRef(REGION, "node-1")
+    verdict = conclude(expected="an answer", examined=1, violations=[Finding(subject, "an answer", "none")])
+    Simulation(log, []).repeats(Failure("test_it", verdict.observed, verdict))
+    kept = log.final_violation("test_it")
+    assert (kept, locate(kept.findings[0].subject)) == (verdict, subject.location)
 
 
 def test_change_between_two_joined_families_affects_their_check():

@@ -81,6 +81,7 @@ def test_lists_again_after_the_watch_breaks(server, end):
     server.watch.events.put(end)
     server.watch.thread.join()
     server.pods = [pod("a", uid="2")]
+    assert server.informer.items() == server.pods
     changes = [(each.before, each.after) for each in server.informer.changes(since=0)]
     assert changes == [(pod("a"), None), (None, pod("a", uid="2"))]
 
