@@ -10,7 +10,7 @@ from pathlib import Path
 from filelock import FileLock, Timeout
 
 from meshproof.provision.bootstrap.ssh import RemoteHost
-from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
+from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG, run_name
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import state_home, write_secret
@@ -41,7 +41,7 @@ class ProvisioningRun:
     @property
     def name(self) -> str:
         """For resources whose name must be unique in the account."""
-        return f"meshproof-{self.environment}-{self.id}"
+        return run_name(self.tags)
 
     @property
     def tags(self) -> dict[str, str]:

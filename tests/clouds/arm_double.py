@@ -56,6 +56,7 @@ class ArmDouble(CloudDouble):
 
     def reset(self):
         super().reset()
+        self.is_reader = True
         self.store, self.operations, self.unfinished, self.serial = {}, [], [], count(1)
 
     def grant(self, *roles):
@@ -77,7 +78,8 @@ class ArmDouble(CloudDouble):
         return pairs - {frozenset(end["id"].split("/")[-3::2]) for end in connected}
 
     def add_foreign_network(self, tags):
-        group, common = f"{SCOPE}/resourceGroups/foreign-{next(self.serial)}", {"location": "eastus", "tags": tags}
+        group = f"{SCOPE}/resourceGroups/" + tags.get("Name", f"foreign-{next(self.serial)}")
+        common = {"location": "eastus", "tags": tags}
         self.put(group, common)
         space = {"addressSpace": {"addressPrefixes": ["10.1.0.0/16"]}, "subnets": []}
         self.put(f"{group}/providers/{VNET}/eastus", common | {"properties": space})
@@ -92,7 +94,8 @@ class ArmDouble(CloudDouble):
         self.inject(f"{method} {path}")
         if path.endswith("/providers/Microsoft.Authorization/permissions"):
             self._require("Microsoft.Authorization/permissions", "read")
-            return reply({"value": [{"actions": sorted(self.granted), "notActions": []}]})
+            roles = [sorted(self.granted), ["*/read"] if self.is_reader else []]
+            return reply({"value": [{"actions": actions, "notActions": []} for actions in roles]})
         if method == "PATCH" and path.endswith(TAGS):
             return self._update_tags(path.removesuffix(TAGS), request.json)
         self._require(type_of(path), {"GET": "read", "PUT": "write", "DELETE": "delete", "POST": "action"}[method])
@@ -154,6 +157,7 @@ class ArmDouble(CloudDouble):
         if last == "resources":
             parent = f"{SCOPE}/resourceGroups/" + re.fullmatch("resourceGroup eq '(.*)'", query)[1]
             inside = (each for each in self.store.values() if each["type"] not in (GROUP, DEPLOYMENT))
+            inside = (each for each in inside if self.is_reader or f"{each['type']}/read".lower() in self.granted)
             return {"value": [each for each in inside if parent_of(each["id"]) == self._get(parent)["id"]]}
         if kind.endswith(f"/{last}"):
             return {"value": [self._view(each) for each in self.all(kind, path.partition("/providers/")[0] + "/")]}

@@ -156,7 +156,7 @@ def test_reap_continues_past_unavailable_region(site):
 def test_reap_continues_past_failed_run_and_names_it(site):
     for name in "ab":
         tags = {"meshproof-environment": name, "meshproof-run": name, "meshproof-expires": "2001-01-01T00:00:00Z"}
-        site.double.add_foreign_network(tags)
+        site.double.add_foreign_network(tags | {"Name": f"meshproof-{name}-{name}"})
     site.double.faults = [ApiFault("DeleteVpc$", "UnauthorizedOperation", times=1)]
     error = site.provision("reap", status=4)
     assert site.double.inventory() == {"vpc": 1}

@@ -76,15 +76,17 @@ def test_reap_and_down_delete_only_managed_resources(site):
         {"meshproof-outages": site.name},
         {"meshproof-run": "a", "meshproof-expires": LONG_AGO},
         {"meshproof-environment": site.name, "meshproof-expires": LONG_AGO},
-        other | {"meshproof-run": "b", "meshproof-expires": "never"},
-        other | {"meshproof-run": "c", "meshproof-expires": "2999-01-01T00:00:00Z"},
+        other | {"Name": "meshproof-other-b", "meshproof-run": "b", "meshproof-expires": "never"},
+        other | {"Name": "meshproof-other-c", "meshproof-run": "c", "meshproof-expires": "2999-01-01T00:00:00Z"},
     ):
         site.double.add_foreign_network(tags)
     foreign = site.double.inventory()
     site.provision("up")
     both = site.double.inventory()
 
-    site.double.add_foreign_network(other | {"meshproof-run": "d", "meshproof-expires": LONG_AGO})
+    site.double.add_foreign_network(
+        other | {"Name": "meshproof-other-d", "meshproof-run": "d", "meshproof-expires": LONG_AGO}
+    )
     assert site.provision("reap", "--dry-run").count("would delete") == 1
     assert site.provision("reap").count("deleted") == 1
     assert site.double.inventory() == both
@@ -140,6 +142,33 @@ def test_down_keeps_foreign_resources_that_inherit_tags_or_are_attached(site):
     error = site.provision("down", status=4)
     assert all(each in error and each.lower() in site.double.store for each in foreign)
     assert [site.double.inventory()[kind] for kind in (VM, DISK, PUBLIC_IP)] == [0, 1, 1]
+
+
+@pytest.mark.usefixtures("no_quota_checks")
+def test_down_and_reap_keep_resources_with_copies_of_our_tags(site, cloud):
+    site.provision("up")
+    own = site.double.inventory()
+    tags = site.pipeline.state.read_run().tags | {"Name": "analytics"}
+    site.double.add_foreign_network(tags)
+    if cloud == "aws":
+        site.double.regions["us-east-1"].create_volume(500, "us-east-1a").add_tags(tags)
+    foreign = site.double.inventory() - own
+    site.provision("down")
+    site.pipeline.reap(datetime.now(UTC) + timedelta(hours=5))
+    assert foreign
+    assert site.double.inventory() == foreign
+
+
+@pytest.mark.parametrize("cloud", ["azure"])
+@pytest.mark.usefixtures("no_quota_checks")
+def test_down_keeps_a_group_that_it_cannot_read_completely(site):
+    site.provision("up")
+    [group] = site.double.all(GROUP)
+    foreign = site.double.put(f"{group['id']}/providers/Microsoft.Storage/storageAccounts/backups", {})
+    site.double.is_reader = False
+    assert "assign the Reader role" in site.provision("down", status=4)
+    assert foreign["id"].lower() in site.double.store
+    assert not site.double.inventory().keys() & {VM, PUBLIC_IP, DISK}
 
 
 def _down_with_protected_instance(site):

@@ -3,6 +3,7 @@
 The ingress rules of the nodes' security group are reconciled with the least that the plan needs.
 """
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network
@@ -13,7 +14,7 @@ from meshproof.analysis.underlay.security_groups.evaluation import CILIUM_VXLAN_
 from meshproof.logs import ignore_errors
 from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan, RegionPlan
 from meshproof.provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
-from meshproof.provision.cloud.tags import RUN_TAG
+from meshproof.provision.cloud.tags import RUN_TAG, run_name
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.infrastructure import ManagedResource, is_managed
 from meshproof.provision.infrastructure.state import ProvisioningRun
@@ -80,8 +81,20 @@ def find(ec2: Ec2, kind: ResourceKind, run_id: str = "") -> list[Json]:
         if is_managed(tags := tags_of(item))
         and run_id in ("", tags[RUN_TAG])
         and state_of(item) not in _TERMINAL_STATES
-        and (kind is not PEERING or item["RequesterVpcInfo"]["Region"] == ec2.region)
+        and _has_own_name(ec2.region, kind, item)
     ]
+
+
+def _has_own_name(region: str, kind: ResourceKind, item: Json) -> bool:
+    """Return whether `up` would give it this name. Our other tags do not suffice, because tools copy them."""
+    tags = tags_of(item)
+    name = tags.get("Name", "")
+    if kind is PEERING:
+        requested_here = item["RequesterVpcInfo"]["Region"] == region
+        return bool(requested_here and name == f"{region}-{item['AccepterVpcInfo']['Region']}")
+    if kind in (*WITH_INSTANCE, ADDRESS):
+        return re.fullmatch(rf"{region}-node-\d+", name) is not None
+    return name == run_name(tags)
 
 
 def scan(ec2: Ec2, run_id: str = "") -> Iterator[ManagedResource]:

@@ -10,7 +10,7 @@ from typing import TypeVar
 from meshproof.concurrency import map_concurrently
 from meshproof.model.plan import Plan, RegionPlan
 from meshproof.provision.cloud.azure import PROCESSES, Az
-from meshproof.provision.cloud.tags import RUN_TAG
+from meshproof.provision.cloud.tags import RUN_TAG, run_name
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.environment.sections.provider import AzureSettings
 from meshproof.provision.errors import CompoundError, ProvisionError
@@ -56,7 +56,7 @@ class AzureInfrastructure:
         return networks | dict.fromkeys((PUBLIC_IP, NIC, VM, DISK), nodes)
 
     def resources(self) -> list[ManagedResource]:
-        """Return the resource groups that carry our tags."""
+        """Return the resource groups that have our tags and the name that `up` gives."""
         return self.runner.run([self._step("list resource groups", _groups)])[0]
 
     def preflight(self) -> None:
@@ -154,7 +154,7 @@ def _groups(az: Az) -> list[ManagedResource]:
             group["location"], GROUP, group["name"], group["tags"], group["properties"]["provisioningState"]
         )
         for group in az("group", "list", "--tag", RUN_TAG)
-        if is_managed(group.get("tags") or {})
+        if is_managed(group.get("tags") or {}) and group["name"] == run_name(group["tags"])
     ]
 
 
@@ -164,6 +164,7 @@ def _group_names(run_id: str, az: Az) -> list[str]:
 
 def _delete(run_id: str, az: Az) -> None:
     for group in _group_names(run_id, az):
+        _require_read_access(az, group)
         contents = az("resource", "list", "--resource-group", group, ignore="ResourceGroupNotFound") or []
         # By prefix, to include children such as a VM's extensions.
         own = tuple(f"{each['id']}/".lower() for each in contents if _is_own(each, run_id))
@@ -175,6 +176,16 @@ def _delete(run_id: str, az: Az) -> None:
             )
         az("group", "delete", "--name", group, "--yes", ignore="ResourceGroupNotFound")
     az.step.wait_for("the resource group to disappear", lambda: not _group_names(run_id, az), interval=20)
+
+
+def _require_read_access(az: Az, group: str) -> None:
+    """A list omits what the caller may not read, but deleting the group deletes that too."""
+    if az.denied_actions(f"/subscriptions/{az.subscription}/resourceGroups/{group}", ["*/read"]):
+        raise ProvisionError(
+            f"resource group {group} is kept: it may hold foreign resources that you cannot see",
+            expected="the permission */read on the group",
+            remedy=f"assign the Reader role, or delete everything with `az group delete --name {group}`",
+        )
 
 
 def _stop_billing(run_id: str, az: Az) -> None:
