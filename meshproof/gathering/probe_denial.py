@@ -12,6 +12,9 @@ from meshproof.probes.runtime.clusters import Clusters
 MAX_AGE = timedelta(seconds=3)
 """Checks that fail together share one reading."""
 
+RETRY_DELAY = timedelta(minutes=1)
+"""After an incomplete reading: an API server that is down must not delay every further check."""
+
 
 class ProbeDenial:
     """The latest reading of one process. Thread-safe."""
@@ -34,6 +37,5 @@ class ProbeDenial:
             if fatal := [each for each in traffic.obstacles(region) if each.fatal]:
                 self._reason = f"{region}: {fatal[0].problem}; `meshproof doctor` gives the remedy"
                 return
-        # An API server that is down must not delay every further check.
         unread = any(map(traffic.unread, clusters.regions))
-        self._expires = math.inf if unread else time.monotonic() + MAX_AGE.total_seconds()
+        self._expires = time.monotonic() + (RETRY_DELAY if unread else MAX_AGE).total_seconds()

@@ -33,7 +33,7 @@ ROUNDS_PER_DNS_QUERY = 4
 
 READINESS_INTERVAL = timedelta(seconds=1)
 ROUTES_INTERVAL = timedelta(seconds=2)
-RANGES_INTERVAL = timedelta(seconds=5)
+RANGES_INTERVAL = timedelta(seconds=10)
 """Nodes refresh the metric every 10 s, and the page that has it is megabytes long."""
 
 MIN_DELAY = timedelta(milliseconds=250)
