@@ -85,6 +85,8 @@ class Cluster:
         KubeconfigError: the context cannot be used.
     """
 
+    _reads_view = False
+
     def __init__(self, handle: ClusterHandle, mesh_namespaces: Collection[str] = ()) -> None:
         try:
             self._transport = transport = Transport(handle.kubeconfig, handle.context)

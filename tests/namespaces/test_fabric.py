@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 BUILD = """
 import json
 from meshproof.lab.network import fabric
@@ -14,6 +16,7 @@ print(json.dumps({name: [show(name, "route"), show(name, "address")] for name in
 """
 
 
+@pytest.mark.needs_root  # ping_group_range names groups that a user namespace does not map
 def test_addresses_are_unique_and_routes_cover_only_the_underlay(contained):
     next_hops, addresses = {}, {}
     for name, (routes, links) in json.loads(contained(BUILD)).items():
