@@ -1,6 +1,7 @@
 """Database faults that appear only during an outage (DB-SURV): failover, split brain, RTO and RPO."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import database_of
@@ -34,13 +35,17 @@ _PATRONI_SETTINGS = (
 )
 """(name, summary, requirement, dynamic configuration)."""
 
+_OPTIONS = {"region-does-not-rejoin": ("--outage=power-primary",)}
+"""Without failover, the partition that comes first would exceed the RTO and stop the run."""
+
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults. Those on nodes or pods are in every region, because any of them may have the primary."""
     first, second, _ = lab.regions
     plan = database_of(lab.plan)
     for name, summary, requirement, settings in _PATRONI_SETTINGS:
-        yield database_fault(f"database-{name}", summary, requirement, PatchPatroniConfig(settings))
+        fault = database_fault(f"database-{name}", summary, requirement, PatchPatroniConfig(settings))
+        yield replace(fault, options=_OPTIONS.get(name, ()))
     for name, requirement in (
         ("database-failover-off", "DB-SURV-001"),
         ("database-primary-not-replaced", "DB-SURV-011"),

@@ -71,6 +71,7 @@ class Report:
         command: the command line.
         left_behind: what the run did not remove, and how to remove it.
         bugs: the unexpected exceptions, one line each.
+        stopped: why the run was stopped to protect the database, or "".
     """
 
     run: Run
@@ -83,6 +84,7 @@ class Report:
     command: str = ""
     left_behind: tuple[str, ...] = ()
     bugs: tuple[str, ...] = ()
+    stopped: str = ""
 
     @property
     def headline(self) -> str:
@@ -92,7 +94,9 @@ class Report:
 
     @property
     def coverage(self) -> str:
-        """The counts of the headline."""
+        """The counts of the headline, after the reason for a stop."""
+        if self.stopped:
+            return f"stopped because {self.stopped}; {self.gate.coverage}"
         # Without the plan, it is unknown which requirements apply.
         return "no requirement was checked" if self.problem and not self.fleet else self.gate.coverage
 

@@ -51,6 +51,9 @@ class Outages(Protocol):
             OutageError: the outage was refused, or the injection failed and was rolled back.
         """
 
+    def abort(self) -> None:
+        """Try to roll back while another thread is still in `begin`. That thread must call `heal` afterwards."""
+
     def restore_region(self, region: str) -> tuple[str, ...]:
         """Restore one region of a multi-region outage; return a line per action. Raises `OutageError`."""
 

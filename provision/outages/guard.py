@@ -14,11 +14,11 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from types import FrameType
 
-from meshproof.logs import timed
+from meshproof.logs import ignore_errors, timed
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest
-from meshproof.provision.outages.journal import Rollback, journal_of
+from meshproof.provision.outages.journal import Rollback, apply_rollback, journal_of
 from meshproof.provision.outages.lease import RENEW_INTERVAL, DisruptionLease
 
 TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
@@ -107,6 +107,13 @@ class Guard:
                 steps.settle()
             return lines
 
+    def abort(self) -> None:
+        """Apply the rollbacks during `begin`. They stay recorded for `heal`, because the injection may change more."""
+        if steps := self._steps:
+            for rollback in steps.rollbacks:
+                with ignore_errors("rolling back during the injection", OutageError):
+                    apply_rollback(rollback)
+
     def restore_region(self, region: str) -> tuple[str, ...]:
         """Roll back one region's part of the fault. Raises OutageError."""
         return self._journal.heal(region)
@@ -178,6 +185,10 @@ class GuardedOutages:
     def heal(self) -> tuple[str, ...]:
         """Roll back the outage."""
         return self._guard.heal()
+
+    def abort(self) -> None:
+        """Roll back during the injection."""
+        self._guard.abort()
 
     def restore_region(self, region: str) -> tuple[str, ...]:
         """Roll back one region's part of the outage."""

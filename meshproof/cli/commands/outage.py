@@ -193,6 +193,9 @@ def describe(
     longest = f"at most {durations.longest.total_seconds():g} s once in effect"
     held = f"{durations.hold.total_seconds():g} s, " if durations.hold else ""
     yield f"   Duration:  {held}{longest}; then up to {plan.budgets.rejoin.total_seconds():g} s to rejoin"
+    if mode not in (*SINGLE_POD_MODES, OutageMode.ROUTING):  # a deleted pod has no rollback
+        downtime = durations.longest_downtime.total_seconds()
+        yield f"   Downtime:  the rollback starts after at most {downtime:g} s without service, from the first action"
     for regions, impact in impacts.items():
         limit = {OutageMode.PODS: None, **dict.fromkeys(SINGLE_POD_MODES, 1)}.get(mode, 0)
         if pods := [pod for at in regions for pod in sorted(x for x in database.pods if x[0] == at)[:limit]]:

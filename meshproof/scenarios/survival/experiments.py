@@ -31,6 +31,9 @@ Patroni needs no minimum: service resumes only after it has noticed the outage.
 OVERRUN = timedelta(seconds=2)
 """The observation time past a budget, so that a verdict can report the excess."""
 
+INJECTION = timedelta(minutes=2)
+"""An allowance for a fault to take effect."""
+
 PREPARATION = timedelta(minutes=45)
 """An allowance for each outage's waits for a healthy database, for a late recovery and for the final reads."""
 
@@ -202,7 +205,7 @@ def failed_outage(experiment: Experiment, plan: Plan, version: str, error: objec
 
 @dataclass(frozen=True)
 class FaultDurations:
-    """The time limits of one outage, counted from when its fault is in effect.
+    """The time limits of one outage. Downtime counts from the first action, and the others from when it is in effect.
 
     Attributes:
         hold: the minimum duration, unless the RTO budget is exceeded earlier.
@@ -230,9 +233,19 @@ class FaultDurations:
         return self.hold + self.timeout + self.staged
 
     @property
+    def unconfirmed(self) -> timedelta:
+        """The downtime at which an injection is aborted. It is longer if the loss of quorum is intended."""
+        return INJECTION if self.staged else self.timeout
+
+    @property
+    def longest_downtime(self) -> timedelta:
+        """The longest time for which the surviving regions have no service before the rollback starts."""
+        return (INJECTION + self.longest if self.staged else self.timeout) + OVERRUN
+
+    @property
     def ttl(self) -> timedelta:
         """The delay of the dead man's switch. It must fire only if the runner dies, so it allows for the injection."""
-        return timedelta(minutes=2) + self.timeout + self.longest
+        return INJECTION + self.timeout + self.longest
 
 
 def takes_majority(plan: Plan, experiment: Experiment) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -22,6 +22,7 @@ from meshproof.analysis.survival.availability import (
     longest_stall,
     select_operations,
 )
+from meshproof.analysis.survival.harm import describe_harm, only_appends
 from meshproof.analysis.survival.impact import (
     longest_excess,
     spared_canaries,
@@ -63,6 +64,11 @@ _BASELINE_ATTEMPTS = 3
 _LAST_CHECK = timedelta(seconds=10)
 """The wait for health just before the injection. It allows for one failed request, and not for a recovery."""
 
+_WATCHDOG_INTERVAL_S = 0.5
+
+_ROLLBACK_INTERVAL_S = 5.0
+"""An injection that is still running may make a further change after a rollback."""
+
 _HOLD_STEPS = 4
 """The number of times that clients open new sessions while an outage is held."""
 
@@ -99,6 +105,7 @@ class ExperimentContext:
         version: the database version, for the report.
         folder: the directory for histories (NAME.jsonl) and pod logs.
         accepted: the databases whose loss of quorum the user has accepted.
+        stop: called with the reason if an outage does harm. `outages` must refuse all faults from then on.
     """
 
     plan: Plan
@@ -110,6 +117,7 @@ class ExperimentContext:
     rate: WorkloadRate = field(default_factory=WorkloadRate)
     timing: ExperimentTiming = field(default_factory=ExperimentTiming)
     accepted: frozenset[str] = frozenset()
+    stop: Callable[[str], None] = lambda _reason: None
 
 
 class OutageRunner:
@@ -118,6 +126,7 @@ class OutageRunner:
     def __init__(self, context: ExperimentContext) -> None:
         self._context = context
         self._used_keys: list[WorkloadKeys] = []
+        self._earlier: list[Outage] = []
         self._workload: SqlWorkload | None = None
         self._remark = ""
         self._recovered = True
@@ -149,6 +158,9 @@ class OutageRunner:
         except PreconditionError as error:
             raise PreconditionError("; ".join((str(error), *save_logs(self._context, experiment.name)))) from error
         self._recovered = outage.at(Milestone.RECOVERED) is not None
+        if harm := describe_harm(self._context.plan, outage, self._earlier):
+            self._context.stop(harm)
+        self._earlier.append(only_appends(outage))
         return outage
 
     def _run(self, experiment: Experiment) -> Outage:
@@ -197,6 +209,8 @@ class _ExperimentRun:
         self._timeout = OPERATION_TIMEOUTS[context.database.engine]
         self._multi_active = context.database.engine == COCKROACHDB
         self._impact = Impact()
+        self._first_action: float | None = None
+        self._aborted = False
 
     def run(self) -> Outage:
         context, experiment = self._context, self._experiment
@@ -253,6 +267,7 @@ class _ExperimentRun:
     def _require_safe(self, targets: Sequence[str]) -> None:
         """Establish that the survivors can carry the database. The injection starts after the guard's last call."""
         context = self._context
+        self._first_action = None
         self._impact = require_quorum(
             context.plan,
             context.database,
@@ -264,7 +279,7 @@ class _ExperimentRun:
         _require_healthy(context, _LAST_CHECK)  # last, because listing the ranges can take minutes
         if self._events[-1].milestone is Milestone.INJECTING:
             self._events.pop()
-        self._mark(Milestone.INJECTING)
+        self._first_action = self._mark(Milestone.INJECTING)
 
     def _pods_after(self) -> tuple[DatabasePod, ...]:
         """List the pods, or record a gap: an API server that has not returned must not cost the whole record."""
@@ -338,17 +353,66 @@ class _ExperimentRun:
             sessions = self._open_minority_sessions(minority, stack)
             self._workload.local = False
             try:
-                self._terminations = self._context.outages.begin(order, partial(self._require_safe, targets))
+                with self._watchdog(partial(self._downtime, history, samples, survivors)):
+                    self._terminations = self._context.outages.begin(order, partial(self._require_safe, targets))
+                if self._aborted:
+                    return
                 since = self._mark(Milestone.EFFECTIVE)
                 writers = self._start_minority_requests(history, sessions, stack)
                 self._observe(history, samples, targets, since, writers)
                 if self._takes_majority:
                     self._restore_quorum(history, targets)
             finally:
-                if self._events[-1].milestone is not Milestone.HEALING_REMAINDER:
+                if self._events[-1].milestone not in (Milestone.HEALING, Milestone.HEALING_REMAINDER):
                     self._mark(Milestone.HEALING)
                 self._context.outages.heal()
                 self._mark(Milestone.HEALED)
+
+    @contextmanager
+    def _watchdog(self, downtime: Callable[[], timedelta]) -> Iterator[None]:
+        """Roll back if the database is down for too long while the block still waits for the fault to take effect."""
+        finished = threading.Event()
+
+        def watch() -> None:
+            while downtime() <= self._durations.unconfirmed:
+                if finished.wait(_WATCHDOG_INTERVAL_S):
+                    return
+            self._abort()
+            while not finished.wait(_ROLLBACK_INTERVAL_S):
+                self._context.outages.abort()
+
+        thread = threading.Thread(target=watch, name="watchdog", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            finished.set()
+            thread.join()
+
+    def _abort(self) -> None:
+        limit = self._durations.unconfirmed.total_seconds()
+        reason = f"clients had no service for {limit:g} s while {self._experiment.name} was being injected"
+        self._aborted = True
+        self._remarks.append(f"rolled back early: {reason}")
+        self._mark(Milestone.HEALING)
+        try:
+            self._context.stop(reason)
+        finally:
+            self._context.outages.abort()
+
+    def _last_acks(self, history: HistoryRecorder, survivors: Sequence[str]) -> list[Operation]:
+        spared = spared_canaries(self._context.plan, self._impact)
+        return [op for op in history.last_acks(survivors) if not op.is_canary or op.key in spared]
+
+    def _downtime(self, history: HistoryRecorder, samples: MonitorSamples, survivors: Sequence[str]) -> timedelta:
+        """Return for how long a survivor's client or a range has been down since the first action of the injection."""
+        since = self._first_action
+        if since is None:
+            return timedelta(0)
+        now = time.monotonic()
+        oldest = min((op.completed for op in self._last_acks(history, survivors)), default=now)
+        totals = unavailable_ranges(list(samples.ranges), survivors, since, now)
+        return timedelta(seconds=max(now - max(since, oldest), longest_excess(totals, self._impact.ranges)))
 
     def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
         """Return (region, delay, its one request, session) for nodes that are about to lose their quorum.
@@ -396,18 +460,11 @@ class _ExperimentRun:
         writers: Sequence[threading.Thread],
     ) -> None:
         """Hold the fault, then wait for enough samples on new sessions. Stop as soon as the RTO budget is exceeded."""
-        plan, durations = self._context.plan, self._durations
+        durations = self._durations
         survivors = [name for name in self._regions if name not in targets]
-        spared = spared_canaries(plan, self._impact)
-
-        def last_acks() -> list[Operation]:
-            return [op for op in history.last_acks(survivors) if not op.is_canary or op.key in spared]
 
         def exceeded() -> bool:
-            oldest = min((op.completed for op in last_acks()), default=time.monotonic())
-            totals = unavailable_ranges(list(samples.ranges), survivors, since, time.monotonic())
-            excess = longest_excess(totals, self._impact.ranges)
-            return max(time.monotonic() - max(since, oldest), excess) > durations.timeout.total_seconds()
+            return not self._takes_majority and self._downtime(history, samples, survivors) > durations.timeout
 
         for _ in range(_HOLD_STEPS):
             if history.wait(exceeded, durations.hold / _HOLD_STEPS):
@@ -423,7 +480,7 @@ class _ExperimentRun:
                 return self._has_stopped(history, samples, survivors, since)
             sampled = {sample.region for sample in list(samples.ranges) if sample.at >= since}
             return (
-                all(op.invoked >= held for op in last_acks())
+                all(op.invoked >= held for op in self._last_acks(history, survivors))
                 and (not self._multi_active or sampled.issuperset(survivors))
                 and self._has_enough_samples(history, samples, targets, held)
             )

@@ -327,6 +327,10 @@ class ModelOutages:
             self.model.restore()
         return tuple(PodTermination(region, "cockroachdb-0", 0.4, 0, 60.0) for region in order.regions)
 
+    def abort(self):
+        self.log.append("abort")
+        self.model.restore()
+
     def restore_region(self, region):
         self.log.append(f"restore {region}")
         self.model.restore(region)

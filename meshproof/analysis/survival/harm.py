@@ -1,0 +1,58 @@
+"""Decide whether an outage harmed the database, so that no further fault may follow.
+
+The predicted loss of a quorum is no harm, and neither is an interval that the runner could not observe.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE
+from meshproof.analysis.survival.availability import excused_time, measure_regions, unobserved_time
+from meshproof.analysis.survival.impact import SYSTEM, check_canaries_after_healing, check_user_data
+from meshproof.analysis.survival.outages import history_findings, surviving_regions
+from meshproof.model.facts.operation import OperationType
+from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.plan import Plan
+
+
+def describe_harm(plan: Plan, outage: Outage, earlier: Sequence[Outage]) -> str:
+    """Return the worst harm, or "". `earlier` are the preceding outages, whose writes must have survived too."""
+    anomalies, _ = history_findings([*earlier, outage])
+    if anomalies:
+        return f"a write was lost or data was inconsistent in the outage {outage.name}"
+    if _exceeds_rto(plan, outage):
+        return f"the outage {outage.name} exceeded the RTO of {plan.budgets.rto.total_seconds():g} s"
+    if _exceeds_rejoin(plan, outage):
+        return f"the outage {outage.name} exceeded the rejoin budget of {plan.budgets.rejoin.total_seconds():g} s"
+    return ""
+
+
+def only_appends(outage: Outage) -> Outage:
+    """Reduce a checked history to what later outages read again, so that checking a series stays cheap."""
+    appends = tuple(op for op in outage.operations if op.op_type is OperationType.APPEND)
+    return replace(outage, operations=appends, finals=(), rereads=())
+
+
+def _exceeds_rto(plan: Plan, outage: Outage) -> bool:
+    survivors = surviving_regions(plan, outage)
+    if outage.at(Milestone.EFFECTIVE) is None or 2 * len(survivors) <= len(plan.regions):
+        return False
+    if check_user_data(plan, [outage]).violations:
+        return True
+    if outage.at(Milestone.RECOVERED) is not None and check_canaries_after_healing(plan, outage).violations:
+        return True
+    if outage.impact and {SYSTEM, WORKLOADS_DATABASE}.intersection(outage.impact.databases):
+        return False
+    rto = plan.budgets.rto.total_seconds()
+    healing, ended = outage.times(Milestone.HEALING, Milestone.ENDED)
+    return any(
+        each.exceeds(rto, outage) or each.rejoin_downtime - excused_time(outage, each.region, healing, ended) > rto
+        for each in measure_regions(outage, survivors)
+    )
+
+
+def _exceeds_rejoin(plan: Plan, outage: Outage) -> bool:
+    healed, ended = outage.times(Milestone.HEALED, Milestone.ENDED)
+    recovered = outage.at(Milestone.RECOVERED) or ended
+    unobserved = max(unobserved_time(outage, region.name, healed, recovered) for region in plan.regions)
+    return recovered - healed - unobserved > plan.budgets.rejoin.total_seconds()

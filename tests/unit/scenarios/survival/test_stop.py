@@ -1,0 +1,90 @@
+"""An outage that harms the database is the last one, and its downtime is bounded. Runs on the model of CockroachDB."""
+
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from meshproof.model.facts import Milestone
+from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.guard import Guard, GuardedOutages, OutageSteps
+from meshproof.provision.outages.journal import Journal
+from meshproof.reporting.compliance import Report
+from meshproof.scenarios.survival.experiments import Experiment, FaultDurations, TargetRegions
+from meshproof.storage.safety import stop_disruptions, stop_reason
+from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, modelled, run_series
+
+FIRST = Experiment("first", OutageMode.PODS, region=WEST)
+SECOND = Experiment("second", OutageMode.PODS, region=EAST)
+MAJORITY = Experiment("majority", OutageMode.PODS, TargetRegions.OTHERS)
+
+
+@pytest.fixture
+def run(tmp_path):
+    return SimpleNamespace(folder=tmp_path)
+
+
+@pytest.fixture
+def guarded(run, monkeypatch):
+    """Put the real guard between the runner and the model. An injection takes `seconds` to confirm."""
+
+    def connect(context, seconds=1):
+        model = context.database
+        journal = Mock(Journal, heal=model.restore)
+        monkeypatch.setattr("meshproof.provision.outages.guard.journal_of", lambda _fleet: journal)
+
+        def plan(request):
+            def inject():
+                model.lose(request.mode, request.regions)
+                model.clock.sleep(seconds)
+                return ()
+
+            return OutageSteps((Mock(apply=model.restore),), inject)
+
+        handles = tuple(Mock(region=region.name) for region in PLAN.regions)
+        fleet = Fleet(PLAN, "model", handles, frozenset({Capability.DISRUPTION}), outage_modes=frozenset(OutageMode))
+        guard = Guard(fleet, Mock(), partial(stop_reason, run))
+        outages = GuardedOutages(guard, {OutageMode.PODS: plan})
+        return replace(context, outages=outages, stop=partial(stop_disruptions, run))
+
+    return connect
+
+
+@pytest.mark.parametrize(
+    ("defect", "injected", "reason"),
+    [
+        ("meshproof.ledger blocks", 1, "the outage first exceeded the RTO of 15 s"),
+        ("slow recovery", 1, "the outage first exceeded the rejoin budget of 20 s"),
+        ("lost write", 1, "a write was lost or data was inconsistent in the outage first"),
+        ("lost old write", 2, "a write was lost or data was inconsistent in the outage second"),
+    ],
+)
+def test_harm_stops_the_series(tmp_path, run, guarded, defect, injected, reason):
+    with modelled(tmp_path, defect) as context, pytest.raises(OutageError, match=f"no fault was injected: {reason}"):
+        run_series(guarded(context), FIRST, SECOND, replace(FIRST, name="third"))
+    assert context.database.failovers == injected
+    assert not context.database.dead
+
+
+def test_slow_injection_and_accepted_quorum_loss_are_no_harm(tmp_path, run, guarded):
+    with modelled(tmp_path, accepted=["all"]) as context:
+        run_series(guarded(context, seconds=20), SECOND, MAJORITY)
+    assert stop_reason(run) == ""
+
+
+@pytest.mark.parametrize(("experiment", "seconds"), [(FIRST, 12), (FIRST, 45), (MAJORITY, 180)])
+def test_downtime_counts_from_the_first_action(tmp_path, run, guarded, experiment, seconds):
+    with modelled(tmp_path, "meshproof.ledger blocks", accepted=["all"]) as context:
+        (outage,) = run_series(guarded(context, seconds), experiment)
+    downtime = context.database.healed_at - outage.at(Milestone.INJECTING)
+    assert downtime <= FaultDurations.of(PLAN, experiment).longest_downtime.total_seconds()
+    assert experiment.name in stop_reason(run)
+
+
+def test_headline_says_why_the_run_was_stopped(run):
+    gate = Mock(coverage="1 of 2 met", result=lambda _code: "FAILED")
+    report = Report(run, "prod", None, gate, exit_code=1, stopped="a write was lost")
+    assert report.headline == "FAILED: stopped because a write was lost; 1 of 2 met"
