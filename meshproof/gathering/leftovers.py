@@ -1,13 +1,15 @@
 """Find what the processes of a run created and did not remove, whether a deletion failed or was never attempted."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ProbeError
-from meshproof.logs import log
+from meshproof.logs import ignore_errors, log
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.resources import KubeResource, Resource, ResourceEvent, SqlDatabase
+from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.outages import lease
 
@@ -17,6 +19,14 @@ def leftover_databases(events: Sequence[ResourceEvent]) -> Iterator[str]:
     for resource in _not_deleted(events):
         if isinstance(resource, SqlDatabase):
             yield f"{resource}; remove it with DROP DATABASE"
+
+
+def drop_leftover_databases(events: Sequence[ResourceEvent], connect: Callable[[], DatabaseAdapter]) -> None:
+    """Try once more to drop the temporary databases that remain. None of them may be in use."""
+    for resource in _not_deleted(events):
+        if isinstance(resource, SqlDatabase):
+            with ignore_errors(f"dropping {resource}", DatabaseError, ProbeError), closing(connect()) as database:
+                database.drop(resource.name)
 
 
 def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Iterator[str]:

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
-from meshproof.gathering.leftovers import leftover_databases, leftover_objects
+from meshproof.gathering.leftovers import drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.probe_denial import ProbeDenial
 from meshproof.kube.errors import ProbeError
@@ -25,6 +25,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
 from meshproof.probes import preflight
+from meshproof.probes.database.factory import open_database
 from meshproof.probes.observers.observer import families, observe
 from meshproof.probes.observers.policy.pods import uses_every_node
 from meshproof.probes.observers.reachability.idle import open_idle_connections
@@ -222,7 +223,19 @@ class LiveSource:
             stack.callback(self._flush_changes)  # a check must not find the facts before the changes
             if family in ("enforcement", "flows") and uses_every_node(probe_set):
                 stack.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
-            return observe(family, self.clusters(run, fleet), probe_set)
+            facts = observe(family, self.clusters(run, fleet), probe_set)
+        if family == "database":
+            self._drop_interrupted_databases(run, fleet)
+        return facts
+
+    def _drop_interrupted_databases(self, run: Run, fleet: Fleet) -> None:
+        """An observer that loses its relay or the primary cannot drop its database. An outage may be using its own."""
+        changes = ChangeLog(run)
+        if changes.read().changes and not changes.closed:
+            drop_leftover_databases(
+                read_events(run, ResourceEvent),
+                lambda: open_database(self.clusters(run, fleet), self.intact_probe_set(run, fleet)),
+            )
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
         """Return the network policy that now denies the probes, or ""."""

@@ -303,7 +303,7 @@ class Cluster:
         except KubeconfigError as error:
             raise ApiError(self.region, request, 0, f"no credentials: {error}") from None
         except SSLError as error:
-            closed = any(isinstance(cause, ssl.SSLEOFError) for cause in error.args)  # by a server that exits
+            closed = any(isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError) for cause in error.args)
             raise (ApiUnreachable if closed else ApiTlsError)(self.region, request, 0, str(error)) from None
         except ConnectTimeoutError as error:  # includes a refused connection
             raise ApiNotListening(self.region, request, 0, str(error)) from None

@@ -110,6 +110,9 @@ class DatabaseAdapter(Protocol):
     def clear(self) -> None:
         """Drop the workload database. Idempotent."""
 
+    def drop(self, name: str) -> None:
+        """Drop a temporary database that another adapter of this run created. Idempotent. Raises DatabaseError."""
+
     def unhealthy_reason(self) -> str:
         """Return "" if all nodes are live and all data is fully replicated, or else a short reason."""
 

@@ -178,9 +178,13 @@ class CockroachDB:
 
     def clear(self) -> None:
         """Drop the workload database."""
+        self.drop(self.database)
+
+    def drop(self, name: str) -> None:
+        """Drop a temporary database of this run."""
         with closing(self._any_session(SYSTEM_DATABASE)) as session:
-            session.query(f"DROP DATABASE IF EXISTS {self.database} CASCADE", within=DDL_TIMEOUT)
-        temporary.dropped(self.database)
+            session.query(f"DROP DATABASE IF EXISTS {name} CASCADE", within=DDL_TIMEOUT)
+        temporary.dropped(name)
 
     def close(self) -> None:
         """Close the session of `unhealthy_reason`, and the dialer."""

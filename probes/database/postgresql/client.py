@@ -169,9 +169,13 @@ class PatroniClient:
 
     def clear(self) -> None:
         """Drop the workload database."""
+        self.drop(self.database)
+
+    def drop(self, name: str) -> None:
+        """Drop a temporary database of this run."""
         with self.primary_session(ADMIN_DATABASE) as session:
-            session.query(f"DROP DATABASE IF EXISTS {self.database} WITH (FORCE)", within=DDL_TIMEOUT)
-        temporary.dropped(self.database)
+            session.query(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)", within=DDL_TIMEOUT)
+        temporary.dropped(name)
 
     def _ensure_database(self) -> bool:
         """Create the workload database if it is missing; return whether it was created."""

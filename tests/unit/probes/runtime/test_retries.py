@@ -191,9 +191,10 @@ def test_real_denial_is_not_retried(api, cluster, response):
     assert (raised.value.gap_reason, cluster.policy.retries) == (GapReason.FORBIDDEN, 0)
 
 
-def test_server_that_closes_tls_connections_is_waited_for(cluster, monkeypatch):
+@pytest.mark.parametrize("closed", [ssl.SSLEOFError, ssl.SSLZeroReturnError])
+def test_server_that_closes_tls_connections_is_waited_for(cluster, monkeypatch, closed):
     cluster.policy.mark_available()
-    responses = [*[SSLError(ssl.SSLEOFError())] * (ATTEMPTS + 1), SimpleNamespace(status=200, data=b"{}")]
+    responses = [*[SSLError(closed())] * (ATTEMPTS + 1), SimpleNamespace(status=200, data=b"{}")]
     monkeypatch.setattr("meshproof.kube.transport.Transport.request", Mock(side_effect=responses))
     assert cluster.get(PODS) == {}
 
