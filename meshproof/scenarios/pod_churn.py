@@ -102,8 +102,14 @@ class PodChurn:
     def probe_pods(
         self, *, on_host: bool, inside: str | None = None, outside: str | None = None
     ) -> tuple[ProbePod, ...]:
-        """Return the long-lived probe pods in region `inside`, or in every region except `outside`."""
+        """Return the long-lived probe pods in region `inside`, or in every region except `outside`.
+
+        Raises:
+            ObservationError: the region `inside` has none.
+        """
         pods = self._probe_set.on_hosts() if on_host else self._probe_set.on_pods()
+        if inside and all(pod.region != inside for pod in pods):
+            raise self._probe_set.absence(inside)
         return tuple(pod for pod in pods if pod.region != outside and inside in (None, pod.region))
 
     def remote_observers(self, *, outside: str) -> tuple[ProbePod, ...]:

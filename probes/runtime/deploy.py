@@ -364,10 +364,13 @@ def prepare_cluster(fleet: Fleet, cluster: Cluster) -> PreparedCluster:
             continue
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
     to_enter = nodes_to_enter(fleet, cluster)
-    gaps = (
-        Gap(region.name, f"probe pods on node {name}", "the node is not Ready", node=name) for name in sorted(unready)
-    )
+    gaps = (unready_node_gap(region.name, name) for name in sorted(unready))
     return PreparedCluster(tuple(sorted(nodes)), tuple(gaps), ensure_namespace(fleet, cluster), to_enter)
+
+
+def unready_node_gap(region: str, node: str) -> Gap:
+    """Return the gap of a node that gets no probe pod, because it is not Ready."""
+    return Gap(region, f"probe pods on node {node}", "the node is not Ready", node=node)
 
 
 def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, may_enter: bool) -> Iterable[ProbePod]:

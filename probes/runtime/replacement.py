@@ -75,7 +75,7 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
             continue
         existing = [pod for pod in intact if pod.node == node]
         failures = [gap for gap in probe_set.gaps if gap.region == region and gap.node == node]
-        if not redeploy and any(gap.reason is not GapReason.UNOBSERVED for gap in failures):
+        if not redeploy and any(map(_would_recur, failures)):
             placement.pods += existing
             placement.gaps += failures
             continue
@@ -93,6 +93,11 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
         # Their successors need their host ports, and their share of the node and of a quota.
         poll(lambda: obsolete.isdisjoint(_list_probe_pods(fleet, probe_set, cluster)), within=DELETE_TIMEOUT)
     return placement
+
+
+def _would_recur(gap: Gap) -> bool:
+    """Return whether another pod on the node, which is now Ready, would probably fail in the same way."""
+    return gap.reason is not GapReason.UNOBSERVED and gap != deploy.unready_node_gap(gap.region, gap.node)
 
 
 def _list_probe_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> dict[str, KubeObject]:

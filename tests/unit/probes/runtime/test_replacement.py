@@ -5,9 +5,11 @@ from dataclasses import replace
 import pytest
 
 from meshproof.kube.errors import ApiError
+from meshproof.model.errors import ObservationError
 from meshproof.probes.observers.inventory import exclusion_reason
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.replacement import replace_lost_pods
+from meshproof.scenarios.pod_churn import PodChurn
 
 NAMESPACE = "/api/v1/namespaces/meshproof"
 PODS = f"{NAMESPACE}/pods"
@@ -71,8 +73,15 @@ def test_probe_pods_follow_the_nodes(mesh, cluster):
     after = replace_lost_pods(mesh, before)
     assert ({pod.node for pod in after.pods}, [gap.node for gap in after.gaps]) == ({"east-3"}, ["east-2"])
     cluster.collections[NODES] = [node("east-2"), node("east-3")]
-    recovered = replace_lost_pods(mesh, after, redeploy=True)
+    recovered = replace_lost_pods(mesh, after)
     assert ({pod.node for pod in recovered.pods}, recovered.gaps) == ({"east-2", "east-3"}, ())
+
+
+def test_check_that_needs_a_pod_learns_why_a_region_has_none(mesh, cluster):
+    before = deploy.deploy(mesh)
+    cluster.collections[NODES] = [node("east-1", ready="Unknown")]
+    with pytest.raises(ObservationError, match="the node is not Ready"):
+        PodChurn(mesh, replace_lost_pods(mesh, before)).probe_pods(on_host=False, inside="us-east-1")
 
 
 def test_unreadable_cluster_keeps_its_pods(mesh, cluster):
