@@ -12,6 +12,7 @@ from meshproof.analysis.survival.impact import SYSTEM, check_canaries_after_heal
 from meshproof.analysis.survival.outages import history_findings, surviving_regions
 from meshproof.model.facts.operation import OperationType
 from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Plan
 
 
@@ -34,21 +35,30 @@ def only_appends(outage: Outage) -> Outage:
 
 
 def _exceeds_rto(plan: Plan, outage: Outage) -> bool:
+    if outage.at(Milestone.EFFECTIVE) is None:
+        return False
+    rto = plan.budgets.rto.total_seconds()
+    if outage.mode is OutageMode.POD_EACH:  # it targets every region, and all of them must survive
+        measurements = measure_regions(outage, outage.regions, until=Milestone.ENDED)
+        return _workload_keeps_quorum(outage) and any(each.exceeds(rto, outage) for each in measurements)
     survivors = surviving_regions(plan, outage)
-    if outage.at(Milestone.EFFECTIVE) is None or 2 * len(survivors) <= len(plan.regions):
+    if 2 * len(survivors) <= len(plan.regions):
         return False
     if check_user_data(plan, [outage]).violations:
         return True
     if outage.at(Milestone.RECOVERED) is not None and check_canaries_after_healing(plan, outage).violations:
         return True
-    if outage.impact and {SYSTEM, WORKLOADS_DATABASE}.intersection(outage.impact.databases):
+    if not _workload_keeps_quorum(outage):
         return False
-    rto = plan.budgets.rto.total_seconds()
     healing, ended = outage.times(Milestone.HEALING, Milestone.ENDED)
     return any(
         each.exceeds(rto, outage) or each.rejoin_downtime - excused_time(outage, each.region, healing, ended) > rto
         for each in measure_regions(outage, survivors)
     )
+
+
+def _workload_keeps_quorum(outage: Outage) -> bool:
+    return outage.impact is None or {SYSTEM, WORKLOADS_DATABASE}.isdisjoint(outage.impact.databases)
 
 
 def _exceeds_rejoin(plan: Plan, outage: Outage) -> bool:

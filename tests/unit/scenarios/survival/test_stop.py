@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.model.facts import Milestone
+from meshproof.model.facts import Impact, Milestone
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.guard import Guard, GuardedOutages, OutageSteps
@@ -47,7 +47,7 @@ def guarded(run, monkeypatch):
         handles = tuple(Mock(region=region.name) for region in PLAN.regions)
         fleet = Fleet(PLAN, "model", handles, frozenset({Capability.DISRUPTION}), outage_modes=frozenset(OutageMode))
         guard = Guard(fleet, Mock(), partial(stop_reason, run))
-        outages = GuardedOutages(guard, {OutageMode.PODS: plan})
+        outages = GuardedOutages(guard, dict.fromkeys(OutageMode, plan))
         return replace(context, outages=outages, stop=partial(stop_disruptions, run))
 
     return connect
@@ -67,6 +67,16 @@ def test_harm_stops_the_series(tmp_path, run, guarded, defect, injected, reason)
         run_series(guarded(context), FIRST, SECOND, replace(FIRST, name="third"))
     assert context.database.failovers == injected
     assert not context.database.dead
+
+
+@pytest.mark.parametrize(
+    ("defect", "reason"), [("", ""), ("meshproof.ledger blocks", "the outage pod-each exceeded the RTO of 15 s")]
+)
+def test_an_outage_in_every_region_must_meet_the_rto(tmp_path, run, guarded, monkeypatch, defect, reason):
+    monkeypatch.setattr("meshproof.scenarios.preconditions.predict_impact", lambda *_: Impact())
+    with modelled(tmp_path, defect) as context:
+        run_series(guarded(context, seconds=20), Experiment("pod-each", OutageMode.POD_EACH, TargetRegions.ALL))
+    assert stop_reason(run) == reason
 
 
 def test_slow_injection_and_accepted_quorum_loss_are_no_harm(tmp_path, run, guarded):
