@@ -8,12 +8,15 @@ import logging
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 
 LEVELS = ("debug", "info", "warning", "error")
 
 log = logging.getLogger("meshproof.runner")
 log.addHandler(logging.NullHandler())  # otherwise `logging` prints warnings itself, without redaction
+
+_muted = ContextVar("muted", default=False)
 
 
 @dataclass
@@ -29,6 +32,9 @@ def timed(action: str, *, change: bool = False) -> Iterator[LogEntry]:
 
     A `change` to the environment is also logged before it starts, in case the process does not live to see its end.
     """
+    if _muted.get():
+        yield LogEntry()
+        return
     if change:
         log.debug("%s: started", action)
     entry = LogEntry()
@@ -41,6 +47,16 @@ def timed(action: str, *, change: bool = False) -> Iterator[LogEntry]:
     finally:
         level = logging.INFO if change else logging.DEBUG
         log.log(level, "%s: %s (%.3f s)", action, entry.result, time.perf_counter() - start)
+
+
+@contextmanager
+def muted() -> Iterator[None]:
+    """Turn `timed` off in this thread, for a heartbeat that would fill the log. The caller must log any error."""
+    token = _muted.set(True)
+    try:
+        yield
+    finally:
+        _muted.reset(token)
 
 
 class ignore_errors(AbstractContextManager[object]):  # noqa: N801

@@ -161,6 +161,8 @@ class LiveSource:
         for journal in self._journals:
             journal.path.unlink(missing_ok=True)
         self._heal = tuple
+        with ignore_errors("releasing the Lease of an environment that has ended", OutageError):
+            self._lease.close()
 
     def _down(self, fleet: Fleet) -> None:
         self.provider.down(fleet)

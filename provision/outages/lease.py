@@ -21,7 +21,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject, is_refusal
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.labels import LEASE_NAME, LEASE_NAMESPACE
-from meshproof.logs import ignore_errors
+from meshproof.logs import ignore_errors, muted
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.resources import KubeResource, creating
 from meshproof.polling import poll
@@ -166,7 +166,7 @@ class DisruptionLease:
         interval = RENEW_INTERVAL.total_seconds()
         while not stopped.wait(interval):
             # An outage can take this API server away. `confirm` notices a Lease that was lost meanwhile.
-            with ignore_errors("renewing the Lease", OutageError), connected(handle, OutageError) as api:
+            with muted(), ignore_errors("renewing the Lease", OutageError), connected(handle, OutageError) as api:
                 self._write(api)
                 while not stopped.wait(interval):
                     self._write(api)

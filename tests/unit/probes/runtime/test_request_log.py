@@ -2,10 +2,12 @@
 
 import re
 from contextlib import closing, suppress
+from unittest.mock import Mock
 
 import pytest
 
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
+from meshproof.gathering.live import LiveSource
 from meshproof.kube.errors import ApiError
 from meshproof.model.fleet import Fleet
 from meshproof.model.resources import ResourceEvent
@@ -97,6 +99,23 @@ def test_a_lease_that_was_not_released_is_left_for_heal(run, api, clusters, take
         pass
     remedies = [line.partition("; ")[2] for line in leftover_objects(read_events(run, ResourceEvent), clusters)]
     assert remedies == (["run `meshproof heal FILE`"] if is_left else [])
+
+
+def test_only_a_failed_renewal_of_the_lease_is_logged(run, api, clusters):
+    held = {"metadata": {}, "spec": {"holderIdentity": "run"}}
+    api.responses = {lease.PATH: [(200, held), (200, held), (404, {})]}
+    (handle,) = clusters.fleet.clusters
+    lease.DisruptionLease([handle], "run")._keep_renewing(handle, Mock(wait=Mock(side_effect=[False, False, True])))
+    assert "does not hold the Lease" in run.log.read_text()
+    assert lease.PATH not in run.log.read_text()
+
+
+def test_the_lease_of_an_environment_that_has_ended_is_no_error(run, monkeypatch):
+    source = LiveSource(Mock())
+    monkeypatch.setattr(source, "failure", Mock())
+    source._lease.callback(Mock(side_effect=OutageError("an outage may still be active")))
+    source.close(run)
+    assert "ERROR" not in run.log.read_text()
 
 
 def test_a_database_is_left_unless_it_was_refused_or_dropped(run):
