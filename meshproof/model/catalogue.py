@@ -219,9 +219,9 @@ def load_catalogue(suites: Path = SUITES) -> Catalogue:
     return _load(suites.resolve(), added_suites())
 
 
-def load_area(path: Path) -> tuple[Requirement, ...]:
-    """Read requirements that no run selects, and that have no causal links. Raises CatalogueError."""
-    return tuple(_read_area(path, commands={}))
+def watch_requirements() -> tuple[Requirement, ...]:
+    """Read the requirements of `meshproof watch`. No run selects them, and they have no causal links."""
+    return tuple(_read_area(SUITES / "survival" / "watch.yaml", commands={}))
 
 
 @cache

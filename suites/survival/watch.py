@@ -1,12 +1,11 @@
 """The verdicts of `meshproof watch`: its own (OPS-WATCH), and those of the survival checks on what it recorded."""
 
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 from meshproof.analysis.survival.outages import final_read_gaps, history_findings
 from meshproof.analysis.watch.downtime import Service, Totals
 from meshproof.analysis.watch.loss import MIN_LOSS_S
-from meshproof.model.catalogue import Catalogue, load_area, load_catalogue
+from meshproof.model.catalogue import Catalogue, load_catalogue, watch_requirements
 from meshproof.model.facts.outage import CheckedHistory, Milestone, Outage
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.plan import Plan
@@ -18,8 +17,7 @@ from meshproof.suites.survival import test_control_plane, test_failover
 
 def watch_catalogue() -> Catalogue:
     """Return the requirements that a watch can verify."""
-    own = load_area(Path(__file__).with_suffix(".yaml"))
-    return Catalogue((*own, *load_catalogue().select(["DB-SURV"])), failure_modes={})
+    return Catalogue((*watch_requirements(), *load_catalogue().select(["DB-SURV"])), failure_modes={})
 
 
 def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None) -> dict[str, Verdict]:

@@ -1,17 +1,23 @@
 """`meshproof explain`: show the manual page of a requirement."""
 
 import sys
+from dataclasses import replace
 
 import click
 from rich.console import Console
 from rich.markdown import Markdown
 
-from meshproof.model.catalogue import CatalogueError, load_catalogue
+from meshproof.model.catalogue import Catalogue, CatalogueError, load_catalogue, watch_requirements
 from meshproof.reporting.manual import requirement_page
 
 
+def _full_catalogue() -> Catalogue:
+    catalogue = load_catalogue()
+    return replace(catalogue, requirements=(*catalogue.requirements, *watch_requirements()))
+
+
 def _complete(_context: click.Context, _parameter: click.Parameter, prefix: str) -> list[str]:
-    return [each.id for each in load_catalogue().requirements if each.id.startswith(prefix.upper())]
+    return [each.id for each in _full_catalogue().requirements if each.id.startswith(prefix.upper())]
 
 
 @click.command()
@@ -21,7 +27,7 @@ def explain(words: tuple[str, ...]) -> None:
 
     With an area (NET-ADDR), search words (bgp) or no argument, list the requirements.
     """
-    catalogue = load_catalogue()
+    catalogue = _full_catalogue()
     try:
         selected = catalogue.select(word.upper() for word in words)
     except CatalogueError as error:

@@ -93,6 +93,7 @@ def test_rerun_failed_does_not_take_the_environment_for_a_run(arguments, environ
         (["kubeconfig", MINIMAL, "--output", MINIMAL], 4, "was not written by this command"),
         (["explain", "net-addr-005"], 0, "# NET-ADDR-005"),
         (["explain", "NET-ADDR"], 0, "NET-ADDR-002"),
+        (["explain", "OPS-WATCH-003"], 0, "# OPS-WATCH-003"),
         (["explain", "bgp"], 0, "NET-ROUTE-"),
         (["explain", "wireguard"], 0, "NET-ROUTE-008"),
         (["run", "--requirment", "NET-POD", MINIMAL], 4, "did you mean '--requirement'?"),
