@@ -35,7 +35,10 @@ Symptoms = Mapping[str, bool | None]
 
 
 class StopCondition:
-    """Trips on a symptom that was absent earlier, and then present in every poll for as long as the RTO."""
+    """Trips on a symptom that was absent earlier, and then stays for as long as the RTO.
+
+    A poll that cannot observe it neither trips nor resets the condition: a degraded database answers only at times.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self._limit = max(plan.budgets.rto, MIN_DURATION).total_seconds()
@@ -44,12 +47,14 @@ class StopCondition:
 
     def evaluate(self, symptoms: Symptoms, now: float) -> str:
         """Add a poll at `now` (s, monotonic). Return the reason to stop, or ""."""
-        self._seen_absent.update(name for name, present in symptoms.items() if present is False)
-        new = [name for name, present in symptoms.items() if present and name in self._seen_absent]
-        self._present_since = {name: self._present_since.get(name, now) for name in new}
-        for name, since in self._present_since.items():
-            if now - since >= self._limit:
-                return f"{name} for {now - since:.0f} s"
+        for name, present in symptoms.items():
+            if present is False:
+                self._seen_absent.add(name)
+                self._present_since.pop(name, None)
+            elif present and name in self._seen_absent:
+                duration = now - self._present_since.setdefault(name, now)
+                if duration >= self._limit:
+                    return f"{name} for {duration:.0f} s"
         return ""
 
 

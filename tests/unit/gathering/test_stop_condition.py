@@ -116,3 +116,10 @@ def test_trip_interrupts_the_run_and_forbids_faults(run, monkeypatch):
     with interrupt_on_termination(), pytest.raises(KeyboardInterrupt), interruptible:
         threading.Event().wait(30)
     assert "several database pods were not Ready" in stop_reason(run)
+
+
+def test_a_poll_without_an_answer_neither_trips_nor_resets():
+    condition = stop_condition.StopCondition(PLAN)
+    polls = [False, True, None, True, None, True]
+    reasons = [condition.evaluate({"down": present}, now=10 * number) for number, present in enumerate(polls)]
+    assert reasons == ["", "", "", "", "", "down for 40 s"]
