@@ -133,11 +133,13 @@ from meshproof.provision.environment.file import load_environment
 from meshproof.provision.outages import OutageRequest
 from meshproof.provision.provider import provider_for
 from meshproof.provision.progress import NoProgress
+from tests.guards import local_guard
 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
     signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 env_file = load_environment(Path(sys.argv[1]))
 provider = provider_for(env_file)
-outages = provider.outages(provider.up(env_file, folder=Path(sys.argv[2]), progress=NoProgress()))
+fleet = provider.up(env_file, folder=Path(sys.argv[2]), progress=NoProgress())
+outages = provider.outages(local_guard(fleet))
 try:
     outages.begin(OutageRequest(OutageMode.ISOLATION, (sys.argv[3],)))
     print("begun", flush=True)

@@ -60,9 +60,9 @@ def test_prediction_agrees_with_a_run(lab, attached, meshproof, tmp_path, capsys
 def test_changes_nothing(attached, monkeypatch, capsys, host_network, exit_code):
     send = Cluster._send
 
-    def read_only(self, method, path, query, body):
+    def read_only(self, method, path, query, body, **options):
         assert method == "GET" or path.endswith("reviews") or query == {"dryRun": "All"}
-        return send(self, method, path, query, body)
+        return send(self, method, path, query, body, **options)
 
     monkeypatch.setattr(Cluster, "_send", read_only)
     assert main(["doctor", attached(host_network=host_network)]) == exit_code
