@@ -109,7 +109,7 @@ class Site:
         (pod,) = json.loads(self.kubectl(f"-n {NAMESPACE} get pods -l job-name={name} -o json"))["items"]
         (folder := self.folder / name).mkdir()
         run("tar", "-xC", folder, stdin=self.on_worker(f"tar -cC {VOLUME}/reports/latest ."))
-        assert main(["verify", str(folder), f"--allowed-signers={self.folder}/signers"]) == 0
+        assert main(["verify-report", str(folder), f"--allowed-signers={self.folder}/signers"]) == 0
         return pod["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"], load_run(folder).compliance
 
 

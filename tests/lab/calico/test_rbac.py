@@ -7,6 +7,7 @@ from itertools import product
 import pytest
 
 from meshproof.kube.errors import ApiError
+from meshproof.kube.rate_limit import TokenBucket
 from meshproof.lab.topology import aws_calico
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes import preflight
@@ -34,6 +35,12 @@ def verifier(fleet):
     mesh = Clusters(replace(fleet, clusters=(fleet.cluster(REGION),), capabilities=capabilities), "rbac")
     yield mesh
     mesh.close()
+
+
+@pytest.fixture(autouse=True)
+def no_rate_limit(monkeypatch):
+    """One client reviews every rule once per rule, which takes minutes at the rate of a run."""
+    monkeypatch.setattr(TokenBucket, "acquire", lambda _self: None)
 
 
 def without(role, rule):
