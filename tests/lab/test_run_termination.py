@@ -20,9 +20,11 @@ import functools, threading
 from unittest.mock import patch
 from meshproof.lab.kubeadm.settings import InstallStage
 from meshproof.lab.launcher import launch
+from meshproof.probes.runtime.probe_pods import ProbeSet
 
 patch("meshproof.provision.providers.lab.launch", functools.partial(launch, until=InstallStage.NODES)).start()
 patch("meshproof.gathering.live.LiveSource._deploy_probes").start()
+patch("meshproof.gathering.live.LiveSource.probe_set", return_value=ProbeSet("run", "meshproof", "", ())).start()
 patch("meshproof.probes.preflight.identify_clusters", return_value=()).start()
 patch("meshproof.gathering.live.LiveSource.observe", lambda *_: cancelled.wait()).start()
 patch("meshproof.gathering.live.LiveSource.cancel", lambda _: cancelled.set()).start()
