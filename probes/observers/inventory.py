@@ -48,7 +48,12 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
     database = clusters.fleet.plan.database
     hosts = {(pod.region, pod.node) for item, pod in pods if database and is_member(item, database, pod.region)}
     excluded = {
-        (node.region, node.name): ExcludedNode(node, reason, (node.region, node.name) in hosts)
+        (node.region, node.name): ExcludedNode(
+            node,
+            reason,
+            runs_database=(node.region, node.name) in hosts,
+            full=(node.region, node.name) in probe_set.full_nodes,
+        )
         for item, node in nodes
         if (reason := exclusion_reason(clusters.fleet.plan.region(node.region), item, probe_set))
     }

@@ -339,7 +339,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every cluster has the planned number of nodes, all Ready (NET-ADDR-013)."""
     violations: list[Finding] = []
     for region in plan.regions:
-        nodes = [node for node in inventory.nodes if node.region == region.name]
+        nodes = [node for node in inventory.counted_nodes if node.region == region.name]
         if nodes and len(nodes) not in region.node_counts:
             violations.append(
                 Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(len(nodes), 'node')} registered")

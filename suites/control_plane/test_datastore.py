@@ -275,7 +275,7 @@ def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict
     expected = "all k3s servers are voting etcd members, and quorum survives the loss of one"
     if not plan.has_embedded_etcd:
         return not_applicable(expected, _NO_EMBEDDED_ETCD)
-    nodes = planned_nodes(plan, inventory)
+    nodes = inventory.counted_nodes
     violations: list[Finding] = []
     gaps = gap_findings(inventory.gaps) + missing_region_gaps(plan, (node.region for node in nodes), "its nodes")
     examined = 0

@@ -89,7 +89,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
     clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
     examined = 0
     for region in plan.regions:
-        nodes = [node for node in inventory.nodes if node.region == region.name]
+        nodes = [node for node in inventory.counted_nodes if node.region == region.name]
         reflector_nodes = [node for node in nodes if is_reflector(region, node)]
         if nodes and not reflector_nodes:
             selector = region.route_reflector_selector or format_list(region.route_reflector_nodes)

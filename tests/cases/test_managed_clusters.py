@@ -139,6 +139,16 @@ def test_excluded_node_remains_a_valid_peer(build):
         assert bool(violated - {"NET-ADDR-013", "MESH-CP-019"}) is misrouted  # these two count nodes
 
 
+@pytest.mark.parametrize("index", [0, -1], ids=["control plane", "worker"])
+@pytest.mark.parametrize("build", [healthy_world, perfect_cilium])
+def test_node_without_room_violates_nothing(build, index):
+    world = build()
+    nodes = list(world.inventory.nodes)
+    full = facts.ExcludedNode(nodes.pop(index), "no room for a probe pod", full=True)
+    inventory = replace(world.inventory, nodes=tuple(nodes), excluded_nodes=(full,))
+    assert ids_with_outcome(Outcome.VIOLATED, verdicts(replace(world, inventory=inventory))) == set()
+
+
 def test_global_vpc_needs_no_peerings():
     plan = plan_for("gke")
     for requirement in ("NET-ADDR-001", "NET-UNDR-003", "NET-UNDR-004"):

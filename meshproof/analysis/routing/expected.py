@@ -55,7 +55,7 @@ def is_reflector(region: RegionPlan, node: Node) -> bool:
 def list_reflectors(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:
     """Return the route reflectors of a cluster."""
     planned = plan.region(region)
-    return tuple(node for node in inventory.nodes if node.region == region and is_reflector(planned, node))
+    return tuple(node for node in inventory.counted_nodes if node.region == region and is_reflector(planned, node))
 
 
 def list_border_nodes(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:

@@ -37,7 +37,7 @@ def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) ->
     instances: list[Instance] = []
     groups: list[SecurityGroup] = []
     for region in plan.regions:
-        addresses = {node.internal_ip for node in inventory.nodes if node.region == region.name}
+        addresses = {node.internal_ip for node in inventory.counted_nodes if node.region == region.name}
         local = [instance for instance in networks.instances if instance.region == region.name]
         matched = [instance for instance in local if instance.address in addresses]
         nodes = matched if len(matched) >= region.node_count else local

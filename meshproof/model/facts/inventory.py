@@ -37,6 +37,8 @@ class ExcludedNode:
     node: Node
     reason: str
     runs_database: bool = False
+    full: bool = False
+    """It is one of the planned nodes, but has no room for a probe pod."""
 
 
 @dataclass(frozen=True)
@@ -98,6 +100,11 @@ class Inventory(FactFamily):
     excluded_nodes: tuple[ExcludedNode, ...] = ()
     """These nodes and their pods are not in `nodes` and `pods`."""
     other_pods: tuple[PodAddresses, ...] = ()
+
+    @property
+    def counted_nodes(self) -> tuple[Node, ...]:
+        """The nodes that `node_count` refers to: the verified ones, and those without room for a probe pod."""
+        return (*self.nodes, *(each.node for each in self.excluded_nodes if each.full))
 
     @property
     def registered_nodes(self) -> tuple[Node, ...]:
