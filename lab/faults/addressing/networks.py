@@ -10,6 +10,7 @@ from meshproof.lab.faults.model import Control, Fault, RunCommand
 from meshproof.lab.faults.steps.cloud import router_location
 from meshproof.lab.faults.steps.node import ip_add
 from meshproof.lab.faults.steps.objects import create_service
+from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.network.cloud import SUBNET_BRIDGE
 from meshproof.lab.topology import LabTopology
 from meshproof.model.layer import Layer
@@ -99,9 +100,19 @@ class CreateNode:
     def heal(self, control: Control, saved: None) -> None:
         """Delete the Node, and the pods that DaemonSets created for it, which can otherwise stay Pending."""
         control.delete(self.region, f"/api/v1/nodes/{self.name}")
-        for pod in (control.get(self.region, "/api/v1/pods?fieldSelector=status.phase=Pending") or {})["items"]:
+        wait_for(lambda: self._delete_pods(control), timedelta(seconds=60), f"the DaemonSets to forget {self.name}")
+
+    def _delete_pods(self, control: Control) -> bool:
+        """Return whether none will follow: the controller recreates them until it has seen the deletion of the Node."""
+
+        def items(path: str) -> list[KubeObject]:
+            return list((control.get(self.region, path) or {})["items"])
+
+        desired = [each["status"]["desiredNumberScheduled"] for each in items("/apis/apps/v1/daemonsets")]
+        for pod in items("/api/v1/pods?fieldSelector=status.phase=Pending"):
             if f"'{self.name}'" in str(pod["spec"].get("affinity")):
                 control.delete(self.region, "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"]))
+        return max(desired) <= len(items("/api/v1/nodes"))
 
 
 @dataclass(frozen=True)

@@ -47,6 +47,7 @@ def aws(server, monkeypatch, tmp_path):
         monkeypatch.delenv(name, raising=False)
     missing_file = str(tmp_path / "nothing")
     for name, value in {
+        "MOTO_EC2_LOAD_DEFAULT_AMIS": "false",  # takes most of the time
         "AWS_ENDPOINT_URL": server,
         "AWS_EC2_METADATA_DISABLED": "true",
         "AWS_CONFIG_FILE": missing_file,

@@ -29,7 +29,7 @@ def test_keys_and_partitions_are_not_kept(cluster, servers, certificates, plan, 
         cluster.ranges.insert(0, Range(number, f'{table}/2/"{VALUE}"/7', None, None, IN_ONE_REGION))
     cluster.zone_targets.append(f'PARTITION "{VALUE}" OF INDEX shop.public.orders@orders_pkey')
     facts = adapter(plan, servers, certificates, VERIFIER).observe()
-    assert {"/Table/120", "/Tenant/3/Table/121", "/Table/4"} <= {unit.owner for unit in facts.placement}
+    assert {"/Table/120", "virtual-cluster-3", "/Table/4"} <= {unit.owner for unit in facts.placement}
     assert "doe@" not in repr(facts) + caplog.text
 
 
