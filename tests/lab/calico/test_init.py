@@ -3,6 +3,7 @@
 import json
 from contextlib import closing
 
+from meshproof.kube.authorization import SELF_REVIEWS
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.transport import Transport
 from meshproof.lab.calico.resources import cluster_object
@@ -30,7 +31,8 @@ def test_only_reads_and_requests_no_secret(lab, tmp_path, monkeypatch):
     monkeypatch.setattr(Transport, "request", record)
     monkeypatch.delattr("meshproof.kube.cluster.ExecStream")
     assert init(lab, tmp_path / "draft.yaml") == 0
-    assert {method for method, _ in requests} == {"GET"}
+    # A review, which stores nothing, tells a missing permission from the 403 of an API server that is starting.
+    assert {method for method, path in requests if path != SELF_REVIEWS} == {"GET"}
     assert not [path for _, path in requests if "secrets" in path]
 
 
