@@ -48,17 +48,22 @@ _FRAME = re.compile(r"\x1e([^\n=][^\n]*)\n(.*?)\n\x1e=(\d+) ?(.*?)(?=\n\x1e|\Z)"
 
 @dataclass(frozen=True)
 class CliOutput:
-    """The exit code and output of a command. That of a `Table` is in `parts`, each of which can be parsed alone."""
+    """The exit code and output of a command. That of a `Table` is in `parts`, each of which can be parsed alone.
+
+    A `confidential` text is neither logged nor quoted: redaction cannot find the credentials in a malformed file.
+    """
 
     exit_code: int
     text: str
     error: str
     parts: tuple[str, ...] = ()
+    confidential: bool = False
 
     @property
     def summary(self) -> str:
         """The end of stderr, or else of stdout, on one line and without log lines."""
-        message = " ".join((without_logs(self.error) or without_logs(self.text))[-300:].split())
+        text = "" if self.confidential else self.text
+        message = " ".join((without_logs(self.error) or without_logs(text))[-300:].split())
         if self.exit_code == TIMED_OUT:  # what it had printed by then may look like a success
             return f"timed out: {message}" if message else "timed out"
         return message or f"exit code {self.exit_code}"
@@ -72,7 +77,8 @@ class CliOutput:
                 return parse(self.text)
             first, *others = (_parse_part(parse, part) for part in self.parts)
         except CiliumParseError as error:
-            log_unparsed("cilium-dbg", "".join(self.parts) or self.text, error)
+            if not self.confidential:
+                log_unparsed("cilium-dbg", "".join(self.parts) or self.text, error)
             raise ExecFailed(str(error)) from error
         if isinstance(first, dict):
             return cast(T, dict(chain(first.items(), *map(dict.items, others))))

@@ -236,11 +236,10 @@ def _add_agent_facts(facts: _AgentFacts, plan: Plan, agent: AgentPod, outputs: M
             facts.add_health(agent, sample)
         else:
             facts.outdated_health.append((agent, sample))
-    settings = facts.read(
-        agent, "settings", "remote configurations", outputs["settings"], lambda text: read_settings(agent, text)
-    )
+    secret = replace(outputs["settings"], confidential=True)  # the files of the Secret cilium-clustermesh
+    settings = facts.read(agent, "settings", "remote configurations", secret, lambda text: read_settings(agent, text))
     facts.settings |= dict.fromkeys(settings)
-    facts.files.setdefault(region, read_files(outputs["settings"].text))
+    facts.files.setdefault(region, read_files(secret.text))
 
 
 def unsynced_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:

@@ -153,8 +153,10 @@ def _inline_aliases(name: str, content: Mapping[str, Any]) -> dict[str, tuple[IP
 def _load(name: str, text: str) -> dict[str, Any]:
     try:
         content = yaml.safe_load(text)
-    except yaml.YAMLError as error:
-        raise CiliumParseError(f"{CONFIG_DIR}/{name} is not valid YAML: {error}") from error
+    except (yaml.YAMLError, ValueError) as error:  # its message quotes the line, which may have a password
+        mark = getattr(error, "problem_mark", None)
+        where = f" at line {mark.line + 1}" if mark else ""
+        raise CiliumParseError(f"{CONFIG_DIR}/{name} is not valid YAML{where}") from None
     if not isinstance(content, dict):
         raise CiliumParseError(f"{CONFIG_DIR}/{name} is not an etcd client configuration")
     return content

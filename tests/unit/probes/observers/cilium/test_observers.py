@@ -7,6 +7,7 @@ import secrets
 import subprocess
 from dataclasses import replace
 from datetime import timedelta
+from io import StringIO
 from ipaddress import IPv4Address, IPv4Network
 from types import SimpleNamespace
 
@@ -27,7 +28,7 @@ from meshproof.model.plan import Cni, Encapsulation
 from meshproof.probes.observers.cilium.addressing import read_blocks, read_pools
 from meshproof.probes.observers.cilium.api import CliOutput, find_agent, list_agents, query_agent, split_outputs
 from meshproof.probes.observers.cilium.components import read_datapath
-from meshproof.probes.observers.cilium.federation import observe_federation, unsynced_clusters
+from meshproof.probes.observers.cilium.federation import COMMANDS, observe_federation, unsynced_clusters
 from meshproof.probes.observers.cilium.forwarding import effective_routes, map_commands, read_tunnels
 from meshproof.probes.observers.cilium.kvstore import (
     classify_access,
@@ -50,6 +51,7 @@ from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.scenarios.control_plane_outage import in_ipcache
 from meshproof.scenarios.global_service import GlobalServiceScenario
+from meshproof.storage.run_log import log_to_stream
 from tests.topologies import aws_calico, vary
 
 NO_PROBES = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
@@ -499,6 +501,26 @@ def test_kvstore_access_with_agent_credentials(cilium_mesh, make_cluster):
     assert [(item.cluster, item.identities, item.out_of_range) for item in facts.identities] == [("mesh-west", 1, 0)]
     assert [gap.subject for gap in facts.gaps] == ["node e1: node health", "connections from its nodes"]
     assert facts.balance == ()
+
+
+@pytest.mark.parametrize(
+    ("text", "code", "problem"),
+    [
+        ('endpoints: []\npassword: "c4nary\n', 0, "west is not valid YAML at line 3"),
+        ("{endpoints: [], password: c4nary, cilium-host-aliases: [1]}", 0, "not a list of hostname and ips"),
+        ("endpoints: []\npassword: c4nary\n", 137, "exit code 137"),
+    ],
+)
+def test_an_unreadable_secret_is_neither_logged_nor_quoted(cilium_mesh, make_cluster, text, code, problem):
+    outputs = dict.fromkeys(COMMANDS, command_output(code=1)) | {"settings": command_output(f"\x1dwest\n{text}", code)}
+    collections = {"/api/v1/pods": [cilium_pod()], "/api/v1/services": []}
+    clusters = cilium_mesh(make_cluster(EAST, collections, exec_outputs={"cilium-e1": framed(**outputs)}))
+    regions = tuple(replace(region, cluster_id=str(number)) for number, region in enumerate(PLAN.regions, start=1))
+    clusters.fleet = replace(clusters.fleet, plan=replace(PLAN, regions=regions))
+    with log_to_stream(log := StringIO(), "debug"):
+        facts = observe_federation(clusters, NO_PROBES)
+    assert any(problem in gap.error for gap in facts.gaps_naming("settings"))
+    assert "c4nary" not in log.getvalue() + repr(facts)
 
 
 def test_counts_backends_by_cluster():
