@@ -19,7 +19,7 @@ from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
 from meshproof.gathering.repetition import Failure, Repeater, combine
 from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
-from meshproof.model.bugs import as_inconclusive
+from meshproof.model.bugs import as_inconclusive, contain_errors
 from meshproof.model.catalogue import Catalogue
 from meshproof.model.changes import Observation
 from meshproof.model.errors import RequirementInconclusive
@@ -263,7 +263,7 @@ class Prefetch:
 
     def _gather(self, family: str, lock: ExitStack, since: datetime) -> None:
         # The cache records an observer's error. After any other, such as a full disk, a check retries and reports it.
-        with lock, ignore_errors(f"prefetching the {family} facts", Exception):
+        with lock, contain_errors(f"prefetching the {family} facts"):
             self._facts.await_predecessors(family)
             start = time.monotonic()
             self._facts.gather(family)

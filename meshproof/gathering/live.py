@@ -18,6 +18,7 @@ from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.probe_denial import ProbeDenial
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
+from meshproof.model.bugs import is_bug, report_bug
 from meshproof.model.changes import Dependency
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, Policies
@@ -145,7 +146,10 @@ class LiveSource:
             try:
                 step()
             except (Exception, KeyboardInterrupt) as error:
-                log.error("a step of the teardown failed", exc_info=error)
+                if errors and is_bug(error):  # the caller gets only the first error
+                    report_bug("the teardown", error)
+                else:
+                    log.error("a step of the teardown failed", exc_info=error)
                 errors.append(error)
         if self._clusters is not None:
             run.retries.mkdir(exist_ok=True)

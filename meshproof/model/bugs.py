@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from meshproof.logs import log
+from meshproof.logs import ignore_errors, log
 from meshproof.model.errors import MeshproofError, RequirementInconclusive, gap_reason
 from meshproof.model.suites import added_suites
 from meshproof.model.verdict import GapReason
@@ -58,6 +58,18 @@ def as_inconclusive(error: Exception, *, component: str, context: str) -> Requir
     message = f"{context}: {str(error) or type(error).__name__}"
     log.warning("%s", message, exc_info=None if isinstance(error, MeshproofError) else error)
     return error if isinstance(error, RequirementInconclusive) else RequirementInconclusive(message, gap_reason(error))
+
+
+@contextmanager
+def contain_errors(action: str) -> Iterator[None]:
+    """Go on after any exception in the block: report a bug, and log any other error as `ignore_errors` does."""
+    with ignore_errors(action, Exception):
+        try:
+            yield
+        except Exception as error:
+            if not is_bug(error):
+                raise
+            report_bug(action, error)
 
 
 @contextmanager

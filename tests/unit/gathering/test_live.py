@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from fnmatch import fnmatch
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
 from meshproof.gathering.live import LiveSource
 from meshproof.kube.errors import ProbeError
+from meshproof.model.bugs import Bug
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
@@ -29,7 +31,7 @@ from meshproof.provision.outages.probe_pods import DeleteProbePods
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import resolve_environment
 from meshproof.storage.run_folder import Run, count_retries
-from meshproof.storage.run_log import log_to_run
+from meshproof.storage.run_log import log_to_run, read_events
 from meshproof.storage.selection import SelectedCheck, Selection
 from meshproof.storage.serialization import to_json
 from tests.topologies import aws_calico
@@ -159,6 +161,17 @@ def test_teardown_continues_after_probe_removal_error(run, calls, monkeypatch):
     with pytest.raises(ProbeError, match="not allowed"):
         live.close(run)
     assert calls[-1] == "down"
+
+
+def test_an_error_of_the_teardown_does_not_hide_a_later_bug(run, calls, monkeypatch):
+    live = source(calls)
+    live.open(run, NoProgress())
+    monkeypatch.setattr(deploy, "remove", Mock(side_effect=ProbeError("not allowed")))
+    monkeypatch.setattr(live.provider, "down", Mock(side_effect=KeyError("planted")))
+    with log_to_run(run), pytest.raises(ProbeError, match="not allowed"):
+        live.close(run)
+    [bug] = read_events(run, Bug)
+    assert bug.summary.startswith("bug in meshproof: the teardown raised KeyError")
 
 
 @pytest.mark.parametrize("step", ["create_probe_pods", "remove"])

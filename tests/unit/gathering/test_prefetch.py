@@ -3,10 +3,12 @@
 import fcntl
 from datetime import UTC, datetime
 from threading import Barrier, Event
+from unittest.mock import Mock
 
 import pytest
 
 from meshproof.gathering.cache import FactCache, Prefetch, needed_families
+from meshproof.model.bugs import Bug
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Inventory, ProbeOutcome
@@ -14,6 +16,7 @@ from meshproof.model.fleet import Capability
 from meshproof.storage.facts import read_facts
 from meshproof.storage.locks import lease_folder, lock_file
 from meshproof.storage.run_folder import Run
+from meshproof.storage.run_log import log_to_run, read_events
 from meshproof.storage.selection import SelectedCheck
 from tests.fixtures.double import ALL, fleet_of, matrix_of
 
@@ -80,6 +83,16 @@ def test_a_failure_reaches_the_workers_and_spares_other_families(run):
     ):
         worker.read("routing")
     assert worker.read("dns") == EMPTY
+
+
+@pytest.mark.parametrize(("error", "bugs"), [(KeyError("planted"), 1), (OSError("disk full"), 0)])
+def test_a_bug_outside_the_observer_is_not_ignored(run, monkeypatch, error, bugs):
+    monkeypatch.setattr("meshproof.gathering.cache.write_facts", Mock(side_effect=error))
+    with log_to_run(run):
+        _, worker = start(run, ["routing"], lambda _family: None)
+        worker.await_families(["routing"])
+    assert len(read_events(run, Bug)) == run.log.read_text().count("Traceback") == bugs
+    assert str(error) in run.log.read_text()
 
 
 def test_gathering_holds_the_lease_and_cancelled_families_leave_no_facts(run):
