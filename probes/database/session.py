@@ -22,7 +22,7 @@ from meshproof.analysis.formation.refusals import THROTTLED
 from meshproof.analysis.history.outcome import SqlFailure, classify_result
 from meshproof.kube.redaction import register
 from meshproof.logs import timed
-from meshproof.model.facts.operation import MISMATCH, READS, OperationResult, OperationType
+from meshproof.model.facts.operation import MISMATCH, READS, TIMED_OUT, OperationResult, OperationType
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.formatting import pluralize
 from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
@@ -225,7 +225,7 @@ class SqlSession:
         if timed_out or self._connection.broken:
             self._connection.close()
         if timed_out:
-            return SqlFailure("", "timed out; the connection was closed")
+            return SqlFailure("", TIMED_OUT)
         return SqlFailure(error.sqlstate or "", _error_message(error))
 
     def _build_response(

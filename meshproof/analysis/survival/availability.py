@@ -10,7 +10,7 @@ from itertools import accumulate, pairwise, zip_longest
 
 from meshproof.analysis.formation.refusals import explain_refusal
 from meshproof.analysis.survival.interruptions import Interruption, find_interruptions
-from meshproof.model.facts.operation import READS, Operation, OperationResult
+from meshproof.model.facts.operation import READS, TIMED_OUT, Operation, OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -348,7 +348,7 @@ def _error_category(operation: Operation) -> str:
 
 _CONNECTION_ERRORS = {
     "read-only session": re.compile(r"read-only"),
-    "query timeout": re.compile(r"no (answer|response)"),
+    "query timeout": re.compile(rf"no (answer|response)|{re.escape(TIMED_OUT)}"),
     "connection lost": re.compile(r"closed|unexpected eof|reset|broken pipe|terminat", re.I),
     "connection refused": re.compile(r"refused"),
     "connect timeout": re.compile(r"no connection within|timeout expired|timed out", re.I),

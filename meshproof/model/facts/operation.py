@@ -50,6 +50,9 @@ CANARY = "canary "
 MISMATCH = "mismatch"
 """The message of a compare-and-set that found another value. It failed, but is not an error."""
 
+TIMED_OUT = "timed out; the connection was closed"
+"""The message of a statement that the client abandoned at its deadline."""
+
 
 @dataclass(frozen=True, slots=True)
 class Operation:

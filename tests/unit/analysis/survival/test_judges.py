@@ -11,7 +11,7 @@ from meshproof.analysis.survival.availability import downtime_rows, format_error
 from meshproof.analysis.survival.outages import check_durability
 from meshproof.model.facts import Gap
 from meshproof.model.facts.database import Placement, Replica, SurvivalGoal
-from meshproof.model.facts.operation import OperationResult, OperationType
+from meshproof.model.facts.operation import TIMED_OUT, OperationResult, OperationType
 from meshproof.model.facts.outage import Impact, Milestone, OutageEvent, PathSample, PodTermination
 from meshproof.model.fleet import OutageMode
 from meshproof.model.verdict import Outcome
@@ -233,6 +233,7 @@ def test_precondition_failures_are_not_errors():
     [
         ("57P01", "terminating connection", "57P01"),
         ("", "", "no response"),
+        ("", TIMED_OUT, "query timeout"),
         (
             "",
             "a: no connection within 2.0 s; b: connection failed: session is read-only",
