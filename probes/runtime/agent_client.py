@@ -186,6 +186,7 @@ def read_result(pod: str, completed: ExecResult) -> AgentResult:
     _before, mark, rest = completed.stdout.rpartition(RESULT_MARK)
     size, _space, body = rest.partition(b" ")
     if not mark or not size.isdigit():
+        log_unparsed("the agent", completed.stdout, f"{pod}: no result")
         raise ExecFailed(f"{pod}: the agent exited without a result: {stderr or 'no error output'}")
     if len(body) < int(size):
         raise ExecFailed(f"{pod}: the result is truncated ({len(body)} of {int(size)} bytes)")

@@ -24,7 +24,7 @@ from meshproof.model.facts import (
     TransitAttachment,
 )
 from meshproof.model.plan import RegionPlan
-from meshproof.provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
+from meshproof.provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr, parsing
 from meshproof.provision.errors import ProvisionError
 
 COMMANDS = {
@@ -129,9 +129,9 @@ def parse_networks(
     Raises:
         ProvisionError: a response is missing or malformed, or no VPC matches the plan.
     """
-    views = [_load_region(region, responses.get(region.name, {})) for region in regions]
-    vpc_regions = {vpc: (region.name, cidr) for region in views for vpc, cidr in region.vpcs.items()}
-    try:
+    with parsing("AWS"):
+        views = [_load_region(region, responses.get(region.name, {})) for region in regions]
+        vpc_regions = {vpc: (region.name, cidr) for region in views for vpc, cidr in region.vpcs.items()}
         return CloudNetworks(
             networks=tuple(network for region in views for network in _networks(region)),
             route_tables=tuple(table for region in views for table in _route_tables(region)),
@@ -143,8 +143,6 @@ def parse_networks(
             instances=tuple(instance for region in views for instance in _instances(region)),
             gaps=tuple(gap for region in views for gap in _gaps(region)),
         )
-    except (KeyError, TypeError, AttributeError, ValueError) as error:
-        raise ProvisionError(f"cannot parse the AWS response: {error!r}") from error
 
 
 def _load_region(plan: RegionPlan, responses: Mapping[str, Sequence[Json]]) -> _AwsRegion:

@@ -27,7 +27,7 @@ from meshproof.model.facts import (
     SecurityRule,
 )
 from meshproof.model.plan import RegionPlan
-from meshproof.provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
+from meshproof.provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr, parsing
 from meshproof.provision.errors import ProvisionError
 
 KINDS = ("vnet", "nsg", "nic", "public-ip", "route-table")
@@ -187,7 +187,7 @@ def parse_networks(regions: Sequence[RegionPlan], responses: Mapping[str, Sequen
     Raises:
         ProvisionError: a response is malformed, or no VNet matches a region.
     """
-    try:
+    with parsing("Azure"):
         resources = {kind: {_id(item): item for item in responses[kind]} for kind in KINDS}
         vnets = {region.name: _vnets(region, resources["vnet"]) for region in regions}
         vnet_regions = {vnet: region for region in regions for vnet in vnets[region.name]}
@@ -200,8 +200,6 @@ def parse_networks(regions: Sequence[RegionPlan], responses: Mapping[str, Sequen
             instances=tuple(instance for region in views for instance in _instances(region)),
             gaps=tuple(gap for region in views for gap in (*_route_gaps(region), *_rule_gaps(region))),
         )
-    except (KeyError, TypeError, AttributeError, ValueError, IndexError) as error:
-        raise ProvisionError(f"cannot parse the Azure response: {error!r}") from error
 
 
 def planned_vnets(regions: Sequence[RegionPlan], vnets: Sequence[Json]) -> list[Json]:

@@ -1,10 +1,13 @@
-"""Match VPCs to planned regions and resolve security group references to CIDRs, for both AWS and Azure."""
+"""What the parsers of AWS and Azure responses share: VPCs, security group references and errors."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
+from meshproof.logs import log
 from meshproof.model.plan import RegionPlan
+from meshproof.provision.errors import ProvisionError
 
 
 @dataclass(frozen=True)
@@ -14,6 +17,23 @@ class GroupMember:
     address: IPv4Address
     subnet: str
     groups: Collection[str]
+
+
+@contextmanager
+def parsing(cloud: str) -> Iterator[None]:
+    """Raise ProvisionError if the block meets a missing or malformed field.
+
+    The response or the parser may be at fault, so the traceback is logged. The response is not: it describes other
+    teams' resources too.
+    """
+    try:
+        yield
+    except (LookupError, TypeError, AttributeError, ValueError) as error:
+        log.warning("cannot parse the %s response", cloud, exc_info=error)
+        raise ProvisionError(
+            f"cannot parse the {cloud} response: {error!r}",
+            remedy="if the response is complete, report this with the traceback from run.log or --log-level warning",
+        ) from error
 
 
 def match_planned_cidr(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4Network | None:

@@ -8,11 +8,13 @@ import pytest
 
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
 from meshproof.gathering.live import LiveSource
-from meshproof.kube.errors import ApiError
+from meshproof.kube.errors import ApiError, ExecFailed
+from meshproof.kube.exec import ExecResult
 from meshproof.model.fleet import Fleet
 from meshproof.model.resources import ResourceEvent
 from meshproof.probes.database import temporary
 from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.runtime.agent_client import read_result
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.outages import OutageError, lease
 from meshproof.storage.run_folder import begin_run
@@ -125,3 +127,9 @@ def test_a_database_is_left_unless_it_was_refused_or_dropped(run):
     temporary.dropped("dropped")
     left = leftover_databases(read_events(run, ResourceEvent))
     assert list(left) == ["SQL database timed_out; remove it with DROP DATABASE"]
+
+
+def test_output_in_place_of_the_agents_result_is_kept(run):
+    with pytest.raises(ExecFailed):
+        read_result("p", ExecResult(0, b"Please login as the user ubuntu", b""))
+    assert "Please login as the user ubuntu" in run.log.read_text()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.provision.environment.file import read_cloud_file
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.provider import AttachSettings
+from meshproof.storage.run_log import log_to_stream
 from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
@@ -216,6 +218,7 @@ def test_ignores_non_node_instances(load_world, responses):
         (lambda all_: all_["us-east-1"]["Vpcs"].pop(), "expected  a VPC that contains the node subnet 10.0.1.0/24"),
         (lambda all_: all_.update({"us-east1": {}}), "us-east-1? (one of us-east-1, us-east-2)"),
         (lambda all_: all_["us-east-1"]["Subnets"][1].pop("CidrBlock"), "AWS response: KeyError('CidrBlock')"),
+        (lambda all_: all_["us-east-1"]["Vpcs"][0].pop("CidrBlock"), "AWS response: KeyError('CidrBlock')"),
     ],
 )
 def test_reports_invalid_responses(run_cli, responses, corrupt, message):
@@ -234,3 +237,10 @@ def test_reports_invalid_file_arguments(tmp_path, run_cli, responses, capsys):
     assert "No such file" in capsys.readouterr().err
     assert main(["cloud-facts", str(tmp_path / "prod.yaml"), "us-east-1"]) == 4
     assert "write us-east-1=FILE" in capsys.readouterr().err
+
+
+def test_the_log_shows_where_a_response_could_not_be_parsed(run_cli, responses):
+    del responses["us-east-1"]["Subnets"][1]["CidrBlock"]
+    with log_to_stream(log := StringIO(), "warning"):
+        run_cli(responses)
+    assert "aws_facts.py" in log.getvalue()
