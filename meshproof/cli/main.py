@@ -121,6 +121,8 @@ class LazyGroup(click.Group):
             for each in command.commands.values() if isinstance(command, click.Group) else [command]:
                 if _SUITE not in each.params:
                     each.params += [_SUITE, _LOG_LEVEL]
+            if _LOG_LEVEL not in command.params:  # a group
+                command.params.append(_LOG_LEVEL)
         return name, command, remaining
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -3,10 +3,11 @@
 from dataclasses import replace
 from unittest.mock import Mock
 
+import click
 import pytest
 
 from meshproof.cli import coverage
-from meshproof.cli.main import COMMANDS, main
+from meshproof.cli.main import COMMANDS, cli, main
 from meshproof.logs import log
 from meshproof.probes.observers.observer import families
 from tests.unit.cli.test_coverage import fleet_of
@@ -16,9 +17,10 @@ families()  # before any pytester run, which would unload the observers but leav
 
 def test_every_command_has_the_option(capsys):
     for name in (name for section in COMMANDS.values() for name in section):
-        words = {"lab": "lab up", "policy": "policy lint", "outage": "outage plan"}.get(name, name).split()
-        main([*words, "--help"])
-        assert "--log-level" in capsys.readouterr().out, name
+        _, command, _ = cli.resolve_command(click.Context(cli), [name])
+        for words in ([name], *([name, each] for each in getattr(command, "commands", ()))):
+            main([*words, "--help"])
+            assert "--log-level" in capsys.readouterr().out, words
 
 
 @pytest.mark.parametrize("command", ["--log-level INFO run lab", "run lab --log-level info"])
