@@ -232,7 +232,7 @@ def _sweep_findings(
         for reason, undeclared in by_reason.items():
             ports = format_list(_port_ranges(undeclared), limit=_MAX_LISTED_PORTS)
             detail = (
-                f"{pluralize(len(undeclared), 'undeclared port')} open in a sweep of {_describe_sweep(sweep)}: {ports}"
+                f"{pluralize(len(undeclared), 'undeclared port')} open in a scan of {_describe_sweep(sweep)}: {ports}"
             )
             finding = Finding(
                 PathRef(describe_participant(source), describe_participant(target)),

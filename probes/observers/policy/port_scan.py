@@ -64,7 +64,7 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> Sw
     targets = {target for _, target in pairs if _may_listen(matrix.endpoints[target])}
     listeners = dict(clusters.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp)))
     gaps = [
-        Gap.of(matrix.region(target), "UDP sweep listeners", ports or "none could be opened", ("sweeps",))
+        Gap.of(matrix.region(target), "UDP scan listeners", ports or "none could be opened", ("sweeps",))
         for target, ports in listeners.items()
         if not _bound_ports(ports)
     ]
@@ -76,7 +76,7 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> Sw
     for (source, _target), result in clusters.each(pairs, lambda pair: matrix.region(pair[0]), run):
         if isinstance(result, ProbeError):
             name = matrix.endpoints[source].participant.name
-            gaps.append(Gap.of(matrix.region(source), f"sweeps from {name}", result, ("sweeps",)))
+            gaps.append(Gap.of(matrix.region(source), f"port scans from {name}", result, ("sweeps",)))
         else:
             sweeps += result
     return SweepResults(tuple(sweeps), tuple(gaps))
