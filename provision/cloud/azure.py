@@ -6,7 +6,7 @@
 import json
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from fnmatch import fnmatchcase
@@ -74,8 +74,9 @@ class Az:
         """
         common = ["--subscription", self.subscription, "--output", "json", "--only-show-errors"]
         result = self.step.run(["az", *arguments, *common], check=False, log_stdout=False)
+        where = " ".join(["az", *takewhile(lambda word: not word.startswith("-"), arguments)])
         if result.returncode == 0:
-            return json.loads(result.stdout) if result.stdout.strip() else None
+            return _parse(where, result.stdout) if result.stdout.strip() else None
         if ignore and re.search(ignore, result.stderr):
             return None
         # The reason may be anywhere: nested in a deployment's details, or in a traceback (Azure/azure-cli#32952).
@@ -84,8 +85,7 @@ class Az:
             for codes, advice in _ADVICE.items()
             if (match := re.search(f"({codes}).*", result.stderr))
         )
-        command = " ".join(takewhile(lambda word: not word.startswith("-"), arguments))
-        raise ProvisionError(what, where=f"az {command}", observed=reason[:_EXCERPT], remedy=remedy)
+        raise ProvisionError(what, where=where, observed=reason[:_EXCERPT], remedy=remedy)
 
     def denied_actions(self, scope: str, actions: Iterable[str]) -> list[str]:
         """Return the actions that none of the caller's roles allows on a resource or resource group, given by its id.
@@ -166,14 +166,16 @@ def _query(kind: str, *arguments: str) -> list[Any]:
             observed=stderr or f"exit code {code}",
             remedy="check that the signed-in principal has the Reader role in the subscription",
         )
+    resources = _parse(where, stdout, lambda item: {RENAMED_FIELDS.get(key, key): item[key] for key in item})
+    return resources if isinstance(resources, list) else [resources]
+
+
+def _parse(where: str, stdout: str, object_hook: Callable[[dict[str, Any]], Any] | None = None) -> Any:
     try:
-        resources = json.loads(
-            stdout, object_hook=lambda item: {RENAMED_FIELDS.get(key, key): item[key] for key in item}
-        )
+        return json.loads(stdout, object_hook=object_hook)
     except ValueError as error:
         log_unparsed(where, stdout, error)
         raise ProvisionError("the output is not JSON", where=where, observed=str(error)) from error
-    return resources if isinstance(resources, list) else [resources]
 
 
 def _run(command: list[str]) -> tuple[int, str, str]:

@@ -6,6 +6,8 @@ import json
 import sys
 from dataclasses import replace
 from datetime import timedelta
+from io import StringIO
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +20,7 @@ from meshproof.provision.environment.file import read_cloud_file
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.providers.attach import AttachProvider
+from meshproof.storage.run_log import log_to_stream
 from tests.topologies import azure_cilium, vary
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
@@ -417,3 +420,10 @@ def test_virtual_wan_is_named_and_not_violated(load_world, resources, hub):
     # The default NSG rule for the VirtualNetwork tag admits every peer, whether or not it is a hub.
     assert "10.250.0.0/23" in verdicts(world)["NET-UNDR-015"].observed
     assert ("Virtual WAN" in verdicts(world)["NET-UNDR-004"].observed) is hub
+
+
+def test_output_of_a_step_that_is_not_json_is_kept():
+    step = Mock(run=Mock(return_value=Mock(returncode=0, stdout="Welcome to Azure CLI!")))
+    with log_to_stream(log := StringIO(), "warning"), pytest.raises(ProvisionError, match=r"az group list: .*not JSON"):
+        azure.Az("subscription", step)("group", "list", "--tag", "a")
+    assert "Welcome to Azure CLI!" in log.getvalue()
