@@ -74,12 +74,17 @@ def contain_errors(action: str) -> Iterator[None]:
 
 @contextmanager
 def on_thread_crash(handle: Callable[[Exception], object]) -> Iterator[None]:
-    """Within the context, call `handle` with each bug that ends a thread, in addition to the current hook."""
+    """Within the context, call `handle` with each bug that ends a thread, in addition to the current hook.
+
+    An expected error that ends a thread is only logged.
+    """
     previous = threading.excepthook
 
     def hook(crash: threading.ExceptHookArgs) -> None:
         if isinstance(crash.exc_value, Exception) and is_bug(crash.exc_value):
             handle(crash.exc_value)
+        elif isinstance(crash.exc_value, MeshproofError | OSError):
+            log.warning("a thread ended with an error", exc_info=crash.exc_value)
         previous(crash)
 
     threading.excepthook = hook

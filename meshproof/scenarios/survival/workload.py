@@ -15,6 +15,7 @@ from functools import partial
 from itertools import count, cycle, islice
 from typing import TypeAlias
 
+from meshproof.model.errors import MeshproofError
 from meshproof.model.facts.operation import CANARY, TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.plan import Canary
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseSession, OperationResponse, SessionError
@@ -148,6 +149,9 @@ class SqlWorkload:
         while task := self._next_task():
             try:
                 self._run_task(client, task, OperationGenerator(task.keys, data, seed))
+            except (MeshproofError, OSError) as error:
+                # Only a bug in a thread makes the result inconclusive. The client's silence would count as downtime.
+                raise RuntimeError(f"a client in {region} did not handle an error: {error}") from error
             finally:
                 client.close()
                 with self._changed:
