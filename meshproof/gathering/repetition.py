@@ -78,9 +78,10 @@ class Repeater:
         doubtful: dict[Failure, list[ClusterChange]] = {}
         for failure, observation in failures.items():
             causes = observation.affected_by(changes)
-            if failure.violation and not causes and failure not in self._final:
+            unexplained = not causes or self._is_independent_of_workloads(failure, causes)
+            if failure.violation and unexplained and failure not in self._final:
                 self._log.add_violation(FinalViolation.of(failure.check, failure.violation))
-            if not causes or self._is_confirmed(failure, observation, causes):
+            if unexplained or self._is_confirmed(failure, observation, causes):
                 self._final.add(failure)
             elif failure not in self._final:
                 doubtful[failure] = causes
@@ -97,12 +98,14 @@ class Repeater:
             self._first_repeated.setdefault(failure, self._now())
         return list(doubtful)
 
+    def _is_independent_of_workloads(self, failure: Failure, causes: list[ClusterChange]) -> bool:
+        """Return whether a failure has recurred while only workloads changed, which a repetition avoids."""
+        return failure in self._first_repeated and all(cause.dependency is Dependency.WORKLOADS for cause in causes)
+
     def _is_confirmed(self, failure: Failure, observation: Observation, causes: list[ClusterChange]) -> bool:
         """Return whether the same failure has outlasted the changes during which it first appeared."""
         if failure not in self._first_repeated:
             return False
-        if all(cause.dependency is Dependency.WORKLOADS for cause in causes):
-            return True
         during_change = any(
             cause.end > observation.start for cause in causes if cause.dependency < Dependency.WORKLOADS
         )

@@ -185,6 +185,14 @@ def test_client_churn_delays_a_violation_only_once(log):
     assert run.now == at(15)
 
 
+def test_violation_that_recurs_during_client_churn_stands(log):
+    verdict = conclude(expected="an answer", examined=1, violations=[Finding("a pod", "an answer", "none")])
+    run = Simulation(log, [(second, second + 2) for second in range(100)], Dependency.WORKLOADS)
+    failure = Failure("test_it", verdict.observed, verdict)
+    assert (run.repeats(failure), log.final_violation("test_it")) == (True, None)
+    assert (run.repeats(failure), log.final_violation("test_it")) == (False, verdict)
+
+
 def test_repetitions_are_bounded(log):
     run = Simulation(log, [(second, second) for second in range(0, 1000, 10)])
     repeated = [run.repeats(Failure("test_it", str(number))) for number in range(MAX_REPETITIONS + 1)]
