@@ -45,6 +45,11 @@ _TRANSIENT_PULL = re.compile(
 )
 
 
+def has_terminated(pod: KubeObject) -> bool:
+    """Return whether a pod's containers have ended for good."""
+    return pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
+
+
 def with_settings(pod: KubeObject, settings: PodSettings) -> KubeObject:
     """Return a Pod or pod template with the settings and the sidecar opt-outs. Its own labels take precedence."""
     metadata, spec = dict(pod["metadata"]), dict(pod["spec"])

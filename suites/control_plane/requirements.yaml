@@ -17,8 +17,8 @@ requirements:
         Every workload has all desired replicas ready, every TigeraStatus is Available and neither Progressing nor
         Degraded, and every Cilium agent reports Ok or Disabled.
       violated: >-
-        A component is unhealthy, is scaled to zero or has unready replicas; a Cilium workload is missing; or a cluster
-        lacks a component that most clusters have.
+        A component is unhealthy, is scaled to zero or has unready replicas, also those of a stuck rollout; a Cilium
+        workload is missing; or a cluster lacks a component that most clusters have.
       inconclusive: A cluster, node or agent could not be read, or a component reports no status.
     remedy: Inspect the events and logs of the reported component. Restore its replicas, or install it if it is missing.
     layer: control

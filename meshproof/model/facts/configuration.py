@@ -72,7 +72,7 @@ class Component:
 
     Attributes:
         name: such as "calico-node" or "tigerastatus/calico".
-        healthy: the self-reported health; None if the component reports none.
+        healthy: the self-reported health; None if the component reports none. False for an incomplete rollout.
         desired: desired replicas; None if it is not a workload.
         ready: ready replicas.
         version: "v3.24.5" or "1.16.5"; empty if unknown.

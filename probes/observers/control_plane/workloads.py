@@ -1,5 +1,6 @@
 """Read the replica counts and versions of CNI DaemonSets and Deployments."""
 
+from dataclasses import replace
 from http import HTTPStatus
 
 from meshproof.analysis.parsers.images import image_tag
@@ -26,7 +27,12 @@ def read_workload(region: str, plural: str, workload: KubeObject) -> Component:
         desired, ready = spec.get("replicas", 1), status.get("readyReplicas", 0)
     containers = spec["template"]["spec"]["containers"]
     main = next((item for item in containers if name in (item["name"], _image_name(item["image"]))), containers[0])
-    return Component(region, name, None, desired, ready, image_tag(main["image"]))
+    component = Component(region, name, None, desired, ready, image_tag(main["image"]))
+    # A Deployment keeps its old pods until the new ones are Ready, so a stuck rollout lacks no replica.
+    if desired <= ready < status.get("replicas", 0):
+        message = f"{ready} of {status['replicas']} pods ready: a rollout is incomplete"
+        return replace(component, healthy=False, message=message)
+    return component
 
 
 def _image_name(image: str) -> str:

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address
 from meshproof.analysis.parsers.corefile import normalize_dns_name
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.pods import has_terminated
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import DnsConfiguration
 from meshproof.model.plan import CLUSTER_DOMAIN, DnsPlan
@@ -30,7 +31,7 @@ _CONFIG_FLAGS = ("conf", "config-dir", "localip")
 
 @dataclass(frozen=True)
 class ClusterDns:
-    """A cluster's DNS Service and its pods, including terminating ones.
+    """A cluster's DNS Service and its pods, including terminating ones, but not terminated ones.
 
     Attributes:
         address: the ClusterIP; None if no Service was found, in which case the conventional names are assumed.
@@ -72,7 +73,9 @@ def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> Cl
     pods = tuple(
         pod
         for pod in cluster.items("/api/v1/pods", labelSelector=",".join(map("=".join, selector.items())))
-        if pod["metadata"]["namespace"] == namespace and selector.items() <= _labels(pod).items()
+        if pod["metadata"]["namespace"] == namespace
+        and selector.items() <= _labels(pod).items()
+        and not has_terminated(pod)
     )
     return ClusterDns(
         namespace, metadata.get("name", "kube-dns"), cluster_ipv4(spec), selector, pods, _target_port(spec, pods)

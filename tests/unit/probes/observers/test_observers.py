@@ -9,13 +9,15 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from meshproof.kube.errors import ApiError, ExecFailed, PodGone
-from meshproof.model.facts import Gap, NodePair, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
+from meshproof.model.facts import Components, Gap, NodePair, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
 from meshproof.model.plan import Cni, EgressTarget
 from meshproof.model.quantity import pod_requests
+from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
 from meshproof.probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
 from meshproof.probes.observers.calico.forwarding import observe_forwarding, read_sets
 from meshproof.probes.observers.calico.routing import observe_routing, unsynchronized_peers
+from meshproof.probes.observers.control_plane.workloads import read_workload
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.inventory import observe_inventory, read_service
 from meshproof.probes.observers.mtu.path_mtu import observe_mtu, read_path
@@ -28,6 +30,7 @@ from meshproof.probes.observers.reachability.performance import observe_performa
 from meshproof.probes.observers.routing.kernel import read_links
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.suites.control_plane import test_health as health_checks
 from tests.kernel_routes import read_routes
 from tests.topologies import vary
 
@@ -591,6 +594,29 @@ def test_dns_query_name_is_cluster_specific(make_cluster):
     dns = find_cluster_dns(cluster)
     assert dns.endpoint == IPv4Address("10.10.0.9")
     assert dns.endpoint_name(dns.endpoint, "cluster.local") == "10-10-0-9.kube-dns.kube-system.svc.cluster.local"
+
+
+@pytest.mark.parametrize("phase", ["Failed", "Succeeded"])
+def test_dns_pod_that_the_kubelet_has_evicted_is_no_server(make_cluster, phase):
+    evicted, successor = (api_pod(name, labels={"k8s-app": "kube-dns"}) for name in ("coredns-0", "coredns-1"))
+    evicted["status"] = {"phase": phase}
+    for pod in (evicted, successor):
+        pod["metadata"]["namespace"] = "kube-system"
+    cluster = make_cluster("eastus", {"/api/v1/services": [], "/api/v1/pods": [evicted, successor]})
+    assert find_cluster_dns(cluster).pods == (successor,)
+
+
+@pytest.mark.parametrize(("pods", "outcome"), [(1, Outcome.MET), (2, Outcome.VIOLATED)])
+def test_rollout_that_is_stuck_at_its_surge_pod_is_unhealthy(make_mesh, make_cluster, pods, outcome):
+    template = {"spec": {"containers": [{"name": "operator", "image": "operator:v1.16.5"}]}}
+    deployment = {
+        "metadata": {"name": "cilium-operator"},
+        "spec": {"replicas": 1, "template": template},
+        "status": {"replicas": pods, "readyReplicas": 1},
+    }
+    plan = make_mesh(make_cluster("us-east-1")).fleet.plan
+    components = tuple(read_workload(region.name, "deployments", deployment) for region in plan.regions)
+    assert health_checks.test_components_are_healthy(plan, Components(components, ())).outcome is outcome
 
 
 def test_init_container_request_includes_running_sidecars():
