@@ -6,15 +6,17 @@ Source: "Pod Lifecycle" and "Node Status" in the Kubernetes manual.
 
 from datetime import datetime, timedelta
 from enum import Enum
+from ipaddress import IPv4Network
 
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.database import STATEFUL_SET, STATELESS_CONTROLLERS, controller_of, is_member
 from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
-from meshproof.kube.pods import pull_failure
+from meshproof.kube.nodes import is_leaving, is_unreachable
+from meshproof.kube.pods import has_terminated, pull_failure
 from meshproof.model.changes import Dependency
 from meshproof.model.flows import FlowEnd
-from meshproof.model.plan import Plan
-from meshproof.probes.runtime.deploy import PROBE_ROLES, is_ready, restart_count
+from meshproof.model.plan import Cni, Plan
+from meshproof.probes.runtime.deploy import PROBE_ROLES, ipv4_of, is_ready, restart_count
 from meshproof.probes.runtime.permissions import CALICO_NAMESPACES, TIGERA_OPERATOR, planned_cni_namespace
 from meshproof.probes.runtime.workloads import has_role
 
@@ -23,6 +25,9 @@ PROGRESS_DEADLINE = timedelta(seconds=90)
 
 CRASH_LOOP_RESET = timedelta(minutes=10)
 """The kubelet forgets the earlier crashes of a container that has run for this long."""
+
+NODE_MONITOR_GRACE_PERIOD = timedelta(seconds=50)
+"""How long a node that has gone down remains Ready. The default of kube-controller-manager since 1.32; before, 40 s."""
 
 _SYSTEM_NAMESPACES = {"kube-system", "calico-apiserver", TIGERA_OPERATOR[0], *CALICO_NAMESPACES}
 _NETWORK_PODS = ("calico-", "tigera-", "cilium", "clustermesh-", "konnectivity-", "svclb-")
@@ -36,9 +41,18 @@ class Event(str, Enum):
     DELETED = "was deleted"
     TERMINATED = "terminated"
     RESTARTED = "restarted"
+    CRASH_LOOP = "became Ready in a crash loop"
     NOT_READY = "was not Ready"
+    UNREACHABLE = "became unreachable"
     READY = "became Ready"
+    LEAVING = "began to leave"
+    FIRST_USE = "got its first pod"
     DISCONNECTED = "was disconnected"
+
+    @property
+    def delay(self) -> timedelta:
+        """How long before the update of the object it may have happened."""
+        return NODE_MONITOR_GRACE_PERIOD if self is Event.UNREACHABLE else timedelta(0)
 
 
 def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Dependency | None:
@@ -85,6 +99,14 @@ def _namespace_of(end: FlowEnd) -> str:
     return end.namespace or end.service.partition("/")[0] or end.host.partition(".svc")[0].rpartition(".")[2]
 
 
+def block_of(pod: KubeObject, plan: Plan, region: str) -> tuple[str, IPv4Network] | None:
+    """Return a pod's node and IPAM block, if it has an address from Calico, which claims blocks as pods need them."""
+    planned, address = plan.region(region), ipv4_of(pod)
+    if plan.cni is not Cni.CALICO_BGP or planned.allocates_per_pod or pod["spec"].get("hostNetwork") or not address:
+        return None
+    return pod["spec"].get("nodeName", ""), IPv4Network((address, max(planned.block_sizes)), strict=False)
+
+
 def pod_event(before: KubeObject | None, after: KubeObject | None) -> Event | None:
     """Return the change that begins with an update of a pod, if any. None stands for a pod that does not exist."""
     if before and (is_terminating(before) or has_terminated(before)):
@@ -106,12 +128,16 @@ def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | N
         return Event.DELETED
     if before is None:
         return Event.CREATED
+    if is_unreachable(after) and is_ready(before):
+        return Event.UNREACHABLE
+    if is_leaving(after) and not is_leaving(before):
+        return Event.LEAVING
     if is_ready(before) == is_ready(after):
         return None
     return Event.READY if is_ready(after) else Event.NOT_READY
 
 
-def event_in_progress(item: KubeObject, *, is_node: bool) -> tuple[Event, datetime] | None:
+def event_in_progress(item: KubeObject, now: datetime, *, is_node: bool) -> tuple[Event, datetime] | None:
     """Return the unfinished change of a pod or node that is seen for the first time, and when it counts as stuck."""
     if is_complete(item) or is_failing(item):
         return None
@@ -120,6 +146,8 @@ def event_in_progress(item: KubeObject, *, is_node: bool) -> tuple[Event, dateti
     if is_terminating(item):
         event = Event.DELETED
         since = item["metadata"]["deletionTimestamp"]  # the end of the grace period
+    elif is_node and is_ready(item):
+        return Event.LEAVING, now + PROGRESS_DEADLINE  # the taint does not say since when
     elif is_node:
         conditions = item.get("status", {}).get("conditions") or ()
         since = next((each.get("lastTransitionTime") for each in conditions if each["type"] == "Ready"), since)
@@ -128,7 +156,9 @@ def event_in_progress(item: KubeObject, *, is_node: bool) -> tuple[Event, dateti
 
 def is_complete(item: KubeObject | None) -> bool:
     """Return whether a pod or node has reached the state in which a change ends: Ready, or gone."""
-    return item is None or has_terminated(item) or (is_ready(item) and not is_terminating(item))
+    return (
+        item is None or has_terminated(item) or (is_ready(item) and not is_terminating(item) and not is_leaving(item))
+    )
 
 
 def is_failing(pod: KubeObject) -> bool:
@@ -136,6 +166,20 @@ def is_failing(pod: KubeObject) -> bool:
     status = pod.get("status", {})
     containers = (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ()))
     return not is_terminating(pod) and (bool(pull_failure(pod)) or any(map(_is_in_crash_loop, containers)))
+
+
+def resumes_crash_loop(before: KubeObject | None, after: KubeObject | None, now: datetime) -> bool:
+    """Return whether a pod becomes Ready soon after one of repeated crashes, so that it may only seem healthy."""
+    if before is None or after is None or not (is_ready(after) and is_failing(after)):
+        return False
+    if restart_count(after) > restart_count(before):
+        return True
+    # The status keeps the last crash for good, so a readiness probe may recover long after it.
+    running = (
+        (each.get("state") or {}).get("running") or {} for each in after["status"].get("containerStatuses") or ()
+    )
+    starts = (datetime.fromisoformat(each["startedAt"]) for each in running if each.get("startedAt"))
+    return not is_ready(before) and any(now - start < CRASH_LOOP_RESET for start in starts)
 
 
 def _is_in_crash_loop(container: KubeObject) -> bool:
@@ -150,8 +194,3 @@ def _is_in_crash_loop(container: KubeObject) -> bool:
 def is_terminating(item: KubeObject) -> bool:
     """Return whether the deletion of an object has begun."""
     return bool(item["metadata"].get("deletionTimestamp"))
-
-
-def has_terminated(pod: KubeObject) -> bool:
-    """Return whether a pod's containers have ended for good."""
-    return pod.get("status", {}).get("phase") in ("Succeeded", "Failed")

@@ -4,6 +4,7 @@ import math
 import threading
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from ipaddress import IPv4Network
 
 from meshproof.gathering import lifecycle
 from meshproof.gathering.lifecycle import PROGRESS_DEADLINE, Event
@@ -16,7 +17,7 @@ from meshproof.logs import ignore_errors, log
 from meshproof.model.changes import ClusterChange, Dependency
 from meshproof.model.plan import Plan
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import run_label
+from meshproof.probes.runtime.deploy import is_ready, run_label
 from meshproof.storage.changes import ChangeLog
 
 POLL_INTERVAL = timedelta(milliseconds=250)
@@ -40,10 +41,14 @@ class ChangeTracker:
         self._run = run
         self._log = change_log
         self._unfinished: dict[str, int] = {}  # the index in `changes`, by subject
+        self._crash_loops: dict[str, int] = {}  # the same for the pods that are Ready in a crash loop
+        self._blocks: set[tuple[str, IPv4Network]] = set()
 
     def add_existing(self, kind: str, item: KubeObject, now: datetime) -> None:
         """Note the change that an object is undergoing when the run begins."""
-        found = lifecycle.event_in_progress(item, is_node=kind == NODES)
+        if kind == PODS and (block := lifecycle.block_of(item, self._plan, self._region)):
+            self._blocks.add(block)
+        found = lifecycle.event_in_progress(item, now, is_node=kind == NODES)
         if found is None or _is_own(item):
             return
         event, deadline = found
@@ -54,6 +59,8 @@ class ChangeTracker:
         """Note the change that an update begins or ends."""
         item = after or before
         assert item is not None
+        if kind == PODS:
+            self._follow_blocks(item, now)
         if (dependency := self._dependency(kind, item)) is None:
             return
         subject = _subject(kind, item)
@@ -67,6 +74,30 @@ class ChangeTracker:
             self._end(subject, now, completed=True)
         elif lifecycle.is_failing(item):
             self._end(subject, now, completed=False)
+        if kind == PODS and dependency < Dependency.WORKLOADS and not _is_own(item):
+            self._follow_crash_loop(subject, dependency, before, after, now)
+
+    def _follow_blocks(self, pod: KubeObject, now: datetime) -> None:
+        """Whoever owns the pod, a new block changes the routes of every node, which are not all read at once."""
+        block = lifecycle.block_of(pod, self._plan, self._region)
+        if block is None or block in self._blocks:
+            return
+        self._blocks.add(block)
+        if not _is_own(pod):
+            subject = "block {1} on node {0}".format(*block)
+            self._begin(subject, Event.FIRST_USE, Dependency.SERVICES, now, now)
+            self._end(subject, now, completed=True)
+
+    def _follow_crash_loop(
+        self, subject: str, dependency: Dependency, before: KubeObject | None, after: KubeObject | None, now: datetime
+    ) -> None:
+        resumes = lifecycle.resumes_crash_loop(before, after, now)
+        if (resumes or after is None or not is_ready(after)) and subject in self._crash_loops:
+            index = self._crash_loops.pop(subject)
+            self.changes[index] = replace(self.changes[index], end=min(now, self.changes[index].end))
+        if resumes:
+            self._crash_loops[subject] = len(self.changes)
+            self._add(subject, Event.CRASH_LOOP, dependency, now, now + PROGRESS_DEADLINE)
 
     def set_connected(self, now: datetime, *, connected: bool) -> None:
         """Note whether the watches work. They end when an API server restarts."""
@@ -89,9 +120,13 @@ class ChangeTracker:
     def _begin(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
         self._end(subject, now, completed=False)
         self._unfinished[subject] = len(self.changes)
+        self._add(subject, event, dependency, now, deadline)
+
+    def _add(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
         description = f"{subject} {event.value}"
         log.info("observed a change in %s: %s", self._region, description)
-        self.changes.append(ClusterChange(self._region, description, dependency, now, deadline, completed=False))
+        change = ClusterChange(self._region, description, dependency, now - event.delay, deadline, completed=False)
+        self.changes.append(replace(change, crash_loop=event is Event.CRASH_LOOP))
 
     def _end(self, subject: str, now: datetime, *, completed: bool) -> None:
         if (index := self._unfinished.pop(subject, None)) is not None:

@@ -120,7 +120,11 @@ class Repeater:
             poll(lambda: self._now() >= recovered, wait=POLL_INTERVAL, sleep=self._sleep)
 
     def _await_quiet(self, dependency: Dependency) -> None:
-        """Wait until each change is complete or stuck. Workloads may never stop changing, so later ones are ignored."""
+        """Wait until each change is complete or stuck. Workloads may never stop changing, so later ones are ignored.
+
+        A pod that is Ready in a crash loop has to fail again or prove stable. Its back-off may be short, so no quiet
+        period follows that.
+        """
         start = self._now()
 
         def matters(change: ClusterChange) -> bool:
@@ -129,9 +133,10 @@ class Repeater:
             return change.dependency <= dependency
 
         def is_quiet() -> bool:
+            changes = filter(matters, self._log.read().changes)
+            ends = (change.end if change.crash_loop else change.end + QUIET_PERIOD for change in changes)
             # The test pods of the last observation need a moment to disappear, too.
-            last = max([start, *(change.end for change in self._log.read().changes if matters(change))])
-            return self._now() >= min(last + QUIET_PERIOD, start + SETTLE_TIMEOUT)
+            return self._now() >= min(max([start + QUIET_PERIOD, *ends]), start + SETTLE_TIMEOUT)
 
         poll(is_quiet, wait=POLL_INTERVAL, sleep=self._sleep)
 

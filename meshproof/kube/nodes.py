@@ -14,14 +14,21 @@ JOIN_TIMEOUT = timedelta(minutes=10)
 
 
 def is_leaving(node: KubeObject) -> bool:
-    """Return whether Cluster Autoscaler or Karpenter is removing the node."""
-    return any(taint["key"] in SCALE_DOWN_TAINTS for taint in (node.get("spec") or {}).get("taints") or ())
+    """Return whether the node is being deleted, or Cluster Autoscaler or Karpenter is removing it."""
+    taints = (node.get("spec") or {}).get("taints") or ()
+    return bool(node["metadata"].get("deletionTimestamp")) or any(taint["key"] in SCALE_DOWN_TAINTS for taint in taints)
+
+
+def is_unreachable(node: KubeObject) -> bool:
+    """Return whether the node's kubelet has posted its status, and has then stopped doing so."""
+    conditions = (node.get("status") or {}).get("conditions") or ()
+    return any((each["type"], each.get("reason")) == ("Ready", "NodeStatusUnknown") for each in conditions)
 
 
 def is_new(node: KubeObject, at: datetime) -> bool:
-    """Return whether the node registered less than `JOIN_TIMEOUT` before `at`, or later."""
+    """Return whether the node registered less than `JOIN_TIMEOUT` before `at`, or later, and is not unreachable."""
     created = node["metadata"].get("creationTimestamp")
-    return bool(created) and datetime.fromisoformat(created) > at - JOIN_TIMEOUT
+    return bool(created) and datetime.fromisoformat(created) > at - JOIN_TIMEOUT and not is_unreachable(node)
 
 
 def supported_nodes_affinity() -> KubeObject:

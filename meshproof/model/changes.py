@@ -22,7 +22,7 @@ class Dependency(IntEnum):
     NETWORK = 1
     """Nodes, API servers, the pods of the CNI and of kube-proxy, and the probe pods."""
     SERVICES = 2
-    """The pods of cluster DNS and of the database."""
+    """The pods of cluster DNS and of the database, and the IPAM blocks."""
     WORKLOADS = 3
     """The pods of declared roles and flows, and the test pods."""
 
@@ -34,6 +34,7 @@ class ClusterChange:
     Attributes:
         description: such as "pod kube-system/coredns-1 was deleted".
         end: when it was completed; otherwise the time from which it counts as stuck, which may be in the future.
+        crash_loop: a pod was Ready between two crashes. That explains no failure, but may hide one from a repetition.
     """
 
     region: str
@@ -42,6 +43,7 @@ class ClusterChange:
     start: datetime
     end: datetime
     completed: bool = True
+    crash_loop: bool = False
 
     def __str__(self) -> str:
         return f"{self.region}: {self.description}"
@@ -57,7 +59,8 @@ class Observation:
 
     def affected_by(self, changes: Iterable[ClusterChange]) -> list[ClusterChange]:
         """Return the changes that may have influenced the facts."""
-        return [change for change in changes if change.dependency <= self.dependency and self._overlaps(change)]
+        related = (change for change in changes if change.dependency <= self.dependency and not change.crash_loop)
+        return list(filter(self._overlaps, related))
 
     def _overlaps(self, change: ClusterChange) -> bool:
         effects_end = change.end + RECOVERY_TIME if change.completed else change.end

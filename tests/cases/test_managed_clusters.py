@@ -50,7 +50,7 @@ def plan_for(setup, keys="", **top):
     return plan_of(yaml.safe_dump(document | top))
 
 
-def node_and_pod(region, index, label="pool=db", ready=True, age=timedelta(days=1), taint="", ip=None):
+def node_and_pod(region, index, label="pool=db", ready=True, age=timedelta(days=1), taint="", ip=None, reason=""):
     """Nodes rotate through the region's CIDRs. `ip` overrides the addresses of both objects."""
     nodes, pods = (cidrs[index % len(cidrs)] for cidrs in (region.node_cidrs, region.pod_cidrs))
     name = f"{region.name}-{index}"
@@ -60,7 +60,7 @@ def node_and_pod(region, index, label="pool=db", ready=True, age=timedelta(days=
         "spec": {"podCIDRs": blocks, "taints": [{"key": taint}] if taint else []},
         "status": {
             "addresses": [{"type": "InternalIP", "address": ip or str(nodes[10 + index])}],
-            "conditions": [{"type": "Ready", "status": str(ready)}],
+            "conditions": [{"type": "Ready", "status": str(ready), "reason": reason}],
         },
     }
     status = {"podIP": ip or str(pods[256 * index + 100])}
@@ -111,6 +111,8 @@ def test_addressing(setup):
         ([{}, {}], False),
         ([{"ready": False}], False),
         ([{"ready": False, "age": timedelta()}], True),
+        ([{"ready": "Unknown", "age": timedelta(), "reason": "NodeStatusNeverUpdated"}], True),
+        ([{"ready": "Unknown", "age": timedelta(), "reason": "NodeStatusUnknown"}], False),
         ([{"ready": False, "taint": "karpenter.sh/disrupted"}], True),
     ],
 )

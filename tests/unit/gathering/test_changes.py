@@ -44,8 +44,15 @@ def own_pod(role, run="run"):
     return pod("probe-1", "meshproof", labels={OWNED: "true", RUN: run, ROLE: role})
 
 
-def node(ready):
-    return {"metadata": {"name": "node-1"}, "status": {"conditions": [{"type": "Ready", "status": str(ready)}]}}
+def node(ready, taint="", reason="", **metadata):
+    return {
+        "metadata": {"name": "node-1", **metadata},
+        "spec": {"taints": [{"key": taint}] if taint else []},
+        "status": {"conditions": [{"type": "Ready", "status": str(ready), "reason": reason}]},
+    }
+
+
+LEAVING = node(True, taint="ToBeDeletedByClusterAutoscaler")
 
 
 @pytest.fixture
@@ -82,6 +89,18 @@ def test_only_the_pods_of_the_mesh_matter(tracker, deleted, expected):
     assert [change.dependency for change in tracker.changes] == expected
 
 
+def test_pod_of_another_team_matters_only_if_its_node_needs_a_new_block(tracker):
+    def web(address):
+        return {**pod("web", "shop"), "spec": {"nodeName": "node-1"}, "status": {"podIP": address}}
+
+    tracker.add_existing(PODS, web("10.10.0.1"), START)
+    for address in ("10.10.0.2", "10.10.0.64", "10.10.0.65"):
+        tracker.update(PODS, None, web(address), START)
+    assert [(each.description, each.completed) for each in tracker.changes] == [
+        ("block 10.10.0.64/26 on node node-1 got its first pod", True)
+    ]
+
+
 def test_what_the_run_does_to_its_own_pods_is_no_change(tracker, log):
     tracker.update(PODS, None, own_pod("policy"), START)
     log.announce_deletion("/api/v1/namespaces/meshproof/pods/probe-1")
@@ -97,11 +116,20 @@ def test_what_the_run_does_to_its_own_pods_is_no_change(tracker, log):
         pytest.param(PODS, [pod(), pod(restarts=1)], [(at(0), True)], id="one restart"),
         pytest.param(PODS, [None, pod(ready=False)], [(START + PROGRESS_DEADLINE, False)], id="stuck rollout"),
         pytest.param(PODS, [None, pod(ready=False), pod(ready=False, restarts=2)], [(at(1), False)], id="bad rollout"),
-        pytest.param(PODS, [pod(ready=False, restarts=4), pod(restarts=5)], [], id="crash loop"),
+        pytest.param(PODS, [pod(ready=False, restarts=4), pod(ready=False, restarts=5)], [], id="crash loop"),
         pytest.param(PODS, [pod(), pod(ready=False), pod()], [], id="failed readiness probe"),
         pytest.param(NODES, [None, node(True)], [(at(0), True)], id="new node"),
         pytest.param(NODES, [node(True), node(False)], [(START + PROGRESS_DEADLINE, False)], id="node stays down"),
         pytest.param(NODES, [node(True), node(False), None], [(at(1), False), (at(1), True)], id="node removed"),
+        pytest.param(NODES, [node(True), LEAVING], [(START + PROGRESS_DEADLINE, False)], id="node begins to leave"),
+        pytest.param(NODES, [node(True), LEAVING, node(True)], [(at(1), True)], id="scale-down cancelled"),
+        pytest.param(
+            NODES,
+            [node(True), node(True, deletionTimestamp="now"), None],
+            [(at(1), False), (at(1), True)],
+            id="finalizer",
+        ),
+        pytest.param(NODES, [node(True), node(True, taint="dedicated")], [], id="another taint"),
     ],
 )
 def test_when_a_change_ends(tracker, kind, states, expected):
@@ -114,6 +142,17 @@ def test_when_a_change_ends(tracker, kind, states, expected):
 def test_pod_that_is_unready_from_the_start_is_waited_for_only_if_it_is_new(tracker, age, changes):
     tracker.add_existing(PODS, pod(ready=False), at(age))
     assert len(tracker.changes) == changes
+
+
+def test_node_that_is_leaving_from_the_start_is_waited_for(tracker):
+    tracker.add_existing(NODES, LEAVING, START)
+    assert [change.end for change in tracker.changes] == [START + PROGRESS_DEADLINE]
+
+
+@pytest.mark.parametrize(("reason", "affected"), [("NodeStatusUnknown", True), ("KubeletNotReady", False)])
+def test_node_goes_down_before_the_api_reports_it(tracker, reason, affected):
+    tracker.update(NODES, node(True), node(False, reason=reason), at(50))
+    assert bool(Observation(at(0), at(10), Dependency.NETWORK).affected_by(tracker.changes)) is affected
 
 
 def test_restart_of_the_api_server_is_one_change(tracker):
@@ -172,6 +211,34 @@ def test_rollout_is_waited_for_while_it_makes_progress(log):
 def test_stuck_rollout_is_reported(log):
     run = Simulation(log, [(1, 91)], completed=False)
     assert [run.repeats(), run.repeats()] == [True, False]
+
+
+@pytest.mark.parametrize(("uptime", "repeated_at"), [(30, at(32)), (600, at(2) + PROGRESS_DEADLINE)])
+def test_repetition_does_not_find_a_crash_loop_between_two_crashes(log, tracker, uptime, repeated_at):
+    tracker.update(PODS, pod("coredns-2"), None, at(1))
+    tracker.update(PODS, pod(ready=False, restarts=4), pod(restarts=5), at(2))
+    tracker.update(PODS, pod(restarts=5), pod(ready=False, restarts=5), at(2 + uptime))
+    run = Simulation(log, [])
+    run.changes = tracker.changes
+    assert run.repeats()
+    assert run.now == repeated_at
+
+
+@pytest.mark.parametrize(("uptime", "crash_loops"), [(5, [True]), (3600, [])])
+def test_old_crashes_are_no_crash_loop(tracker, uptime, crash_loops):
+    ready = pod(restarts=3)
+    ready["status"]["containerStatuses"][0]["state"] = {"running": {"startedAt": START.isoformat()}}
+    tracker.update(PODS, pod(ready=False, restarts=3), ready, at(uptime))
+    assert [change.crash_loop for change in tracker.changes] == crash_loops
+
+
+def test_crash_loop_explains_no_failure(log, tracker):
+    for restarts in range(2, 5):
+        tracker.update(PODS, pod(restarts=restarts), pod(restarts=restarts + 1), at(restarts))
+    run = Simulation(log, [])
+    run.changes = tracker.changes
+    assert [change.end for change in tracker.changes] == [at(3), at(4), at(4) + PROGRESS_DEADLINE]
+    assert not run.repeats()
 
 
 def test_sessions_get_time_to_recover(log):
