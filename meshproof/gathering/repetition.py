@@ -78,9 +78,10 @@ class Repeater:
         doubtful: dict[Failure, list[ClusterChange]] = {}
         for failure, observation in failures.items():
             causes = observation.affected_by(changes)
-            if failure.violation and not causes and failure not in self._final:
+            unexplained = not causes or self._is_independent_of_workloads(failure, causes)
+            if failure.violation and unexplained and failure not in self._final:
                 self._log.add_violation(FinalViolation.of(failure.check, failure.violation))
-            if not causes or self._is_confirmed(failure, observation, causes):
+            if unexplained or self._is_confirmed(failure, observation, causes):
                 self._final.add(failure)
             elif failure not in self._final:
                 doubtful[failure] = causes
@@ -97,12 +98,14 @@ class Repeater:
             self._first_repeated.setdefault(failure, self._now())
         return list(doubtful)
 
+    def _is_independent_of_workloads(self, failure: Failure, causes: list[ClusterChange]) -> bool:
+        """Return whether a failure has recurred while only workloads changed, which a repetition avoids."""
+        return failure in self._first_repeated and all(cause.dependency is Dependency.WORKLOADS for cause in causes)
+
     def _is_confirmed(self, failure: Failure, observation: Observation, causes: list[ClusterChange]) -> bool:
         """Return whether the same failure has outlasted the changes during which it first appeared."""
         if failure not in self._first_repeated:
             return False
-        if all(cause.dependency is Dependency.WORKLOADS for cause in causes):
-            return True
         during_change = any(
             cause.end > observation.start for cause in causes if cause.dependency < Dependency.WORKLOADS
         )
@@ -117,7 +120,11 @@ class Repeater:
             poll(lambda: self._now() >= recovered, wait=POLL_INTERVAL, sleep=self._sleep)
 
     def _await_quiet(self, dependency: Dependency) -> None:
-        """Wait until each change is complete or stuck. Workloads may never stop changing, so later ones are ignored."""
+        """Wait until each change is complete or stuck. Workloads may never stop changing, so later ones are ignored.
+
+        A pod that is Ready in a crash loop has to fail again or prove stable. Its back-off may be short, so no quiet
+        period follows that.
+        """
         start = self._now()
 
         def matters(change: ClusterChange) -> bool:
@@ -126,9 +133,10 @@ class Repeater:
             return change.dependency <= dependency
 
         def is_quiet() -> bool:
+            changes = filter(matters, self._log.read().changes)
+            ends = (change.end if change.crash_loop else change.end + QUIET_PERIOD for change in changes)
             # The test pods of the last observation need a moment to disappear, too.
-            last = max([start, *(change.end for change in self._log.read().changes if matters(change))])
-            return self._now() >= min(last + QUIET_PERIOD, start + SETTLE_TIMEOUT)
+            return self._now() >= min(max([start + QUIET_PERIOD, *ends]), start + SETTLE_TIMEOUT)
 
         poll(is_quiet, wait=POLL_INTERVAL, sleep=self._sleep)
 
