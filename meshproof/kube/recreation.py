@@ -1,4 +1,4 @@
-"""Determine whether deleted database pods would be recreated unchanged and with their data. Read-only.
+"""Determine whether deleted pods would be recreated unchanged and with their data. Read-only.
 
 Source: "StatefulSets" (update strategies, PersistentVolumeClaim retention) and "Persistent Volumes" (storage object in
 use protection) in the Kubernetes manual.
@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import STATEFUL_SET, controller_of, has_ephemeral_store
+from meshproof.model.disruption import CNI_AGENTS
 from meshproof.model.plan import DatabasePlan
 
 REVISION_LABEL = "controller-revision-hash"
@@ -51,6 +52,40 @@ def deletion_risks(
         risks += _storage_risks(pod, database, claims)
         risks += _controller_risks(pod, stateful_sets, scale_down=scale_down)
     return list(dict.fromkeys(risks))
+
+
+def stateless_deletion_risks(cluster: Cluster, pods: Iterable[KubeObject]) -> list[DeletionRisk]:
+    """Return the distinct reasons not to delete pods without data, such as DNS servers and CNI agents.
+
+    Raises:
+        ApiError: the CNI's DaemonSet could not be read. Do not delete the pods then.
+    """
+    risks: list[DeletionRisk] = []
+    for pod in pods:
+        kind, name = controller_of(pod)
+        if not kind:
+            observed = f"pod {pod['metadata']['name']} has no controller in ownerReferences"
+            risks.append(DeletionRisk("pods would not be recreated", observed, remedy="give it a controller"))
+        elif kind == "DaemonSet" and name in CNI_AGENTS.values():  # RBAC lets a run read no other
+            path = f"/apis/apps/v1/namespaces/{pod['metadata']['namespace']}/daemonsets/{name}"
+            risks += _daemon_set_risks(name, cluster.get(path))
+    return list(dict.fromkeys(risks))
+
+
+def _daemon_set_risks(name: str, daemon_set: KubeObject) -> Iterator[DeletionRisk]:
+    if daemon_set["metadata"].get("deletionTimestamp"):
+        yield DeletionRisk("pods would not be recreated", f"DaemonSet {name} has been deleted", "create it again")
+        return
+    # A rolling update replaces the pods anyway. With OnDelete, the deletion itself would be the upgrade.
+    on_delete = (daemon_set["spec"].get("updateStrategy") or {}).get("type") == "OnDelete"
+    status = daemon_set.get("status") or {}
+    observed = status.get("observedGeneration") == daemon_set["metadata"].get("generation")
+    if on_delete and not (observed and status.get("updatedNumberScheduled", 0) == status.get("desiredNumberScheduled")):
+        yield DeletionRisk(
+            "pods might be recreated from another template",
+            f"DaemonSet {name} has an update that is not known to be rolled out (status.updatedNumberScheduled)",
+            remedy="finish the rollout, or revert the template",
+        )
 
 
 def _by_name(objects: Iterable[KubeObject]) -> dict[str, KubeObject]:

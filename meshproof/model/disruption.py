@@ -13,7 +13,8 @@ from meshproof.model.plan import Cni, Plan
 CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
 """The Deployment that connects a cluster's CNI control plane to the mesh."""
 
-_AGENTS = {Cni.CALICO_BGP: "calico-node", Cni.CILIUM_CLUSTERMESH: "cilium"}
+CNI_AGENTS = {Cni.CALICO_BGP: "calico-node", Cni.CILIUM_CLUSTERMESH: "cilium"}
+"""The DaemonSet of the CNI's agents."""
 
 RECREATED = "none is needed: the pods' controllers recreate them"
 
@@ -110,7 +111,7 @@ STOP_MESH_CONTROL_PLANE = Disruption(
 DELETE_CNI_AGENT = Disruption(
     fault="The CNI agent's pod on one node is deleted, with a grace period of 1 s",
     regions=_first_region,
-    target=lambda plan: _AGENTS[plan.cni],
+    target=lambda plan: CNI_AGENTS[plan.cni],
     impact="any workload on that node may lose traffic",
     consent=Capability.CNI_DISRUPTION,
     requires=_CNI_CAN_START,

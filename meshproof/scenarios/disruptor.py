@@ -18,7 +18,13 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.components import component_ttl
 from meshproof.provision.outages.guard import Guard, OutageSteps
-from meshproof.scenarios.preconditions import PreconditionError, QuorumLossError, require_healthy, require_quorum
+from meshproof.scenarios.preconditions import (
+    PreconditionError,
+    QuorumLossError,
+    failing_canary,
+    require_healthy,
+    require_quorum,
+)
 
 RECOVERY_TIMEOUT = timedelta(seconds=60)
 """The wait for a database that is still recovering from the previous disruption."""
@@ -42,9 +48,13 @@ class Disruptor:
 
     @contextmanager
     def applied(
-        self, disruption: Disruption, regions: Sequence[str], plan: Callable[[], OutageSteps]
+        self,
+        disruption: Disruption,
+        regions: Sequence[str],
+        plan: Callable[[], OutageSteps],
+        precondition: Callable[[], None] = lambda: None,
     ) -> Iterator[None]:
-        """Keep a disruption in effect during the block.
+        """Keep a disruption in effect during the block. `precondition` refuses it by raising PreconditionError.
 
         Raises:
             RequirementInconclusive: it was refused, or could not be injected or rolled back.
@@ -53,17 +63,27 @@ class Disruptor:
         description = f"disruption of {disruption.target(fleet.plan)} in {format_list(regions)}"
         if disruption is not self.declared or tuple(regions) != disruption.regions(fleet.plan):
             raise RequirementInconclusive(f"the check does not declare this {description}; nothing was changed")
-        precondition = partial(self._require_safe, disruption, regions)
+
+        def require_safe() -> None:
+            precondition()
+            self._require_safe(disruption, regions)
+
         try:
-            with self.guard.applied(description, plan, ttl=component_ttl(fleet.plan), precondition=precondition):
+            with self.guard.applied(description, plan, ttl=component_ttl(fleet.plan), precondition=require_safe):
                 yield
         except (OutageError, PreconditionError, QuorumLossError) as error:
             details = (" ".join(line.split()) for line in str(error).splitlines())
             raise RequirementInconclusive("; ".join(details)) from error
 
-    def apply(self, disruption: Disruption, regions: Sequence[str], plan: Callable[[], OutageSteps]) -> None:
+    def apply(
+        self,
+        disruption: Disruption,
+        regions: Sequence[str],
+        plan: Callable[[], OutageSteps],
+        precondition: Callable[[], None] = lambda: None,
+    ) -> None:
         """Inject a disruption that needs no rollback. Raises as `applied`."""
-        with self.applied(disruption, regions, plan):
+        with self.applied(disruption, regions, plan, precondition):
             pass
 
     def _require_safe(self, disruption: Disruption, regions: Sequence[str]) -> None:
@@ -72,13 +92,15 @@ class Disruptor:
         if Capability.DATABASE_WORKLOAD not in capabilities:
             return
         database = self.database() if Capability.DATABASE in capabilities else None
-        require_healthy(plan, database, self._pods, RECOVERY_TIMEOUT)
+        canary = partial(failing_canary, plan, database) if database else lambda: ""
+        wait_until_healthy = partial(require_healthy, plan, database, self._pods, RECOVERY_TIMEOUT, canary)
+        wait_until_healthy()
         if disruption is not DELETE_DATABASE_POD:
             return
         if database is None:
             raise PreconditionError("no fault was injected: without database.access, the placement is unknown")
         require_quorum(plan, database, self._pods(), mode=OutageMode.SHUTDOWN, regions=regions, accepted=self.accepted)
-        require_healthy(plan, database, self._pods, RECOVERY_TIMEOUT)  # listing the ranges can take minutes
+        wait_until_healthy()  # listing the ranges can take minutes
 
     def _pods(self) -> list[DatabasePod]:
         database = database_of(self.guard.fleet.plan)

@@ -14,6 +14,7 @@ from meshproof.kube.database import list_database_pods
 from meshproof.kube.errors import DeadlineExceeded, PodGone
 from meshproof.model import disruption
 from meshproof.model.facts import DnsResponse, QueryPurpose
+from meshproof.model.formatting import format_list
 from meshproof.model.plan import RegionPlan
 from meshproof.polling import poll
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
@@ -23,8 +24,10 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.components import plan_database_pod_deletion, plan_pod_deletion, plan_scale_down
-from meshproof.scenarios.disruptor import Disruptor
+from meshproof.provision.outages.replicas import has_stopped
+from meshproof.scenarios.disruptor import RECOVERY_TIMEOUT, Disruptor
 from meshproof.scenarios.pod_churn import Condition
+from meshproof.scenarios.preconditions import PreconditionError
 
 RECREATE_TIMEOUT = timedelta(seconds=120)
 RESOLVER_TIMEOUT = timedelta(seconds=5)
@@ -48,7 +51,7 @@ class DnsOutage:
         """
         dns = self._clusters.fleet.plan.dns
         steps = partial(plan_scale_down, self._clusters.fleet, region, dns.namespace, dns.deployment)
-        return self._disruptor.applied(disruption.STOP_DNS, [region], steps)
+        return self._disruptor.applied(disruption.STOP_DNS, [region], steps, self._require_ready_servers)
 
     def unaffected_servers(self, region: str) -> list[str]:
         """Return NAMESPACE/NAME of the DNS pods that `stopped` would leave running."""
@@ -60,6 +63,20 @@ class DnsOutage:
         return find_cluster_dns(
             self._clusters.cluster(region), self._clusters.fleet.plan.region(region).dns_address
         ).pods
+
+    def _require_ready_servers(self) -> None:
+        """Look at all clusters: if a replacement does not start in one, it may not in the next. Their DNS is alike."""
+
+        def unready() -> list[str]:
+            return [
+                f"{region}/{pod['metadata']['name']}"
+                for region in self._clusters.regions
+                for pod in self._servers(region)
+                if not is_ready(pod) and not _has_left(pod)
+            ]
+
+        if names := poll(unready, until=lambda names: not names, within=RECOVERY_TIMEOUT):
+            raise PreconditionError(f"no fault was injected: DNS pods are not Ready: {format_list(names)}")
 
     def settle(self, observers: Sequence[ProbePod], condition: Condition, within: timedelta) -> None:
         """Wait up to `within` for the condition to hold at all observers, so that later checks find DNS recovered."""
@@ -75,9 +92,8 @@ class DnsOutage:
         before = self._servers(region)
         deleted = before[:1] if only_one else before
         steps = partial(plan_pod_deletion, self._clusters.fleet.cluster(region), deleted, grace_seconds=0)
-        self._disruptor.apply(
-            disruption.DELETE_DNS_POD if only_one else disruption.DELETE_ALL_DNS_PODS, [region], steps
-        )
+        declared = disruption.DELETE_DNS_POD if only_one else disruption.DELETE_ALL_DNS_PODS
+        self._disruptor.apply(declared, [region], steps, self._require_ready_servers)
         old = {pod["metadata"]["uid"] for pod in deleted}
 
         def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
@@ -188,6 +204,10 @@ class DnsOutage:
             )
 
         return condition
+
+
+def _has_left(pod: KubeObject) -> bool:
+    return bool(pod["metadata"].get("deletionTimestamp")) or has_stopped(pod)
 
 
 def _is_serving(pod: KubeObject) -> bool:

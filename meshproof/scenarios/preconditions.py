@@ -1,20 +1,23 @@
 """Establish that the database can bear a fault. The guard calls these immediately before it injects one."""
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.refusals import with_sqlstate
 from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
 from meshproof.kube.errors import ProbeError
 from meshproof.model.catalogue import Catalogue
 from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import DatabasePod, Impact
+from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
 from meshproof.polling import poll
-from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, SessionError
 
 FAILOVER = "DB-SURV-001"
 PLACEMENT = frozenset({"DB-FORM-014", "DB-SURV-012"})
@@ -48,14 +51,33 @@ def unready_reason(plan: Plan, pods: Sequence[DatabasePod]) -> str:
     return ""
 
 
+def failing_canary(plan: Plan, database: DatabaseAdapter) -> str:
+    """Run each canary once from the first region. Return the first failure, or ""."""
+    timeout = OPERATION_TIMEOUTS[database.engine]
+    for canary in database_of(plan).canaries:
+        try:
+            with closing(database.connect_canary(plan.regions[0].name, canary, within=timeout)) as session:
+                response = session.run(OperationType.READ, canary.name, (), within=timeout)
+        except SessionError as error:
+            return f"the canary {canary.name} cannot connect: {error}"
+        if response.result is not OperationResult.OK:
+            return with_sqlstate(f"the canary {canary.name} fails", response.code)
+    return ""
+
+
 def require_healthy(
-    plan: Plan, database: DatabaseAdapter | None, list_pods: Callable[[], Sequence[DatabasePod]], within: timedelta
+    plan: Plan,
+    database: DatabaseAdapter | None,
+    list_pods: Callable[[], Sequence[DatabasePod]],
+    within: timedelta,
+    client_problem: Callable[[], str] = lambda: "",
 ) -> None:
-    """Wait until Kubernetes and, given a login, the database report no problem. Raises PreconditionError."""
+    """Wait until Kubernetes, the database (given a login) and clients report no problem. Raises PreconditionError."""
 
     def problem() -> str:
         try:
-            return (database.unhealthy_reason() if database else "") or unready_reason(plan, list_pods())
+            status = database.unhealthy_reason() if database else ""
+            return status or unready_reason(plan, list_pods()) or client_problem()
         except ProbeError as error:
             return str(error)
 

@@ -6,13 +6,12 @@ from functools import partial
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import KubeObject
-from meshproof.kube.database import controller_of
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.plan import Plan
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.guard import OutageSteps
-from meshproof.provision.outages.pods import delete_targets, find_database_pods
+from meshproof.provision.outages.pods import delete_targets, find_database_pods, require_stateless_recreation
 from meshproof.provision.outages.replicas import (
     DEPLOYMENTS,
     pods_path,
@@ -63,12 +62,11 @@ def plan_scale_down(
 
 
 def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grace_seconds: int) -> OutageSteps:
-    """Plan to delete stateless pods. Raises OutageError if one would not be recreated."""
-    if orphans := [pod["metadata"]["name"] for pod in pods if not controller_of(pod)[0]]:
-        what = "pods without a controller would not be recreated; none was deleted"
-        raise OutageError(what, where=handle.region, observed=", ".join(orphans))
+    """Plan to delete stateless pods. Raises OutageError unless they would be recreated unchanged."""
+    require_stateless_recreation(handle, pods)
 
     def inject() -> tuple[()]:
+        require_stateless_recreation(handle, pods)
         with connected(handle, OutageError) as api:
             for pod in pods:
                 metadata = pod["metadata"]

@@ -57,12 +57,20 @@ class Guard:
         fleet: the environment.
         lease: must be held by this run.
         refusal: returns why the run must not inject any more, or "". This is where a stop condition takes effect.
+        stop: called with the reason if a fault could not be undone. `refusal` must return one from then on.
     """
 
-    def __init__(self, fleet: Fleet, lease: DisruptionLease, refusal: Callable[[], str] = lambda: "") -> None:
+    def __init__(
+        self,
+        fleet: Fleet,
+        lease: DisruptionLease,
+        refusal: Callable[[], str] = lambda: "",
+        stop: Callable[[str], None] = lambda _reason: None,
+    ) -> None:
         self.fleet = fleet
         self._lease = lease
         self._refusal = refusal
+        self._stop = stop
         self._journal = journal_of(fleet)
         self._steps: OutageSteps | None = None
         self._signal_handlers = ExitStack()
@@ -100,11 +108,15 @@ class Guard:
     def heal(self) -> tuple[str, ...]:
         """Roll back everything in the journal; return a line per action. Idempotent. Raises OutageError."""
         with self._signal_handlers:
-            lines = self._journal.heal()
-            if steps := self._steps:
-                self._steps = None
-                self._lease.forget(steps.rollbacks)
-                steps.settle()
+            try:
+                lines = self._journal.heal()
+                if steps := self._steps:
+                    self._steps = None
+                    self._lease.forget(steps.rollbacks)
+                    steps.settle()
+            except OutageError as error:
+                self._stop(f"a rollback did not succeed: {error.what}")
+                raise
             return lines
 
     def abort(self) -> None:

@@ -22,6 +22,7 @@ from meshproof.provision.outages.pods import (
     find_database_pods,
     find_targets,
     kill_all,
+    require_stateless_recreation,
     wait_for_termination,
 )
 from meshproof.provision.outages.replicas import (
@@ -62,7 +63,7 @@ class KubernetesOutages:
             OutageMode.PODS: self._all_pods,
             OutageMode.POD_EACH: partial(self._first_pods, killed=True),
             OutageMode.SHUTDOWN: partial(self._first_pods, killed=False),
-            OutageMode.ROUTING: lambda request: OutageSteps((), partial(self._routing, request)),
+            OutageMode.ROUTING: self._routing,
         }
 
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
@@ -142,9 +143,19 @@ class KubernetesOutages:
         terminations = wait_for_termination(targets)
         return () if killed else terminations
 
-    def _routing(self, request: OutageRequest) -> tuple[PodTermination, ...]:
+    def _routing(self, request: OutageRequest) -> OutageSteps:
+        for region in request.regions:
+            self._routing_pods(region)  # refuses pods that might not return
+        return OutageSteps((), partial(self._delete_routing_pods, request))
+
+    def _routing_pods(self, region: str) -> TargetPods:
+        targets = routing_pods(self._fleet, region)
+        require_stateless_recreation(targets.handle, targets.pods)
+        return targets
+
+    def _delete_routing_pods(self, request: OutageRequest) -> tuple[PodTermination, ...]:
         """Delete the mesh control plane's pods; their controllers recreate them."""
-        targets = [routing_pods(self._fleet, region) for region in request.regions]
+        targets = [self._routing_pods(region) for region in request.regions]
         for pods in targets:
             delete_targets(pods, grace=1)
         wait_for_termination(targets)

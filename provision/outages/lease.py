@@ -11,7 +11,7 @@ them, which includes changing their images.
 import json
 import socket
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -67,8 +67,14 @@ class DisruptionLease:
             LeaseHeldError: another run is active.
             OutageError: a request failed.
         """
+        with self.taken_over(map_concurrently(wait_for_expiry, self._clusters)):
+            yield
+
+    @contextmanager
+    def taken_over(self, leases: Iterable[tuple[ClusterHandle, KubeObject]]) -> Iterator[None]:
+        """Like `held`, given each cluster's result of `wait_for_expiry`. A Lease that has changed since is refused."""
         with ExitStack() as stack:
-            for handle, expired in map_concurrently(_wait_for_expiry, self._clusters):
+            for handle, expired in leases:
                 stack.callback(self._release, handle)  # first, because the response may be lost
                 self._take(handle, expired)
                 stopped = threading.Event()
@@ -203,7 +209,7 @@ def has_lease(handle: ClusterHandle, within: timedelta = timedelta(0)) -> bool:
         return bool(_when_available(partial(_read, api), within))
 
 
-def _wait_for_expiry(handle: ClusterHandle) -> KubeObject:
+def wait_for_expiry(handle: ClusterHandle) -> KubeObject:
     """Return the Lease once it has expired; {} if there is none. Raises LeaseHeldError as soon as it is renewed."""
     with connected(handle, OutageError) as api:
         first = _read(api)

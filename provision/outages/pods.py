@@ -17,7 +17,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import database_container, select_database_pods
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.exec import ExecStream, deadline_in
-from meshproof.kube.recreation import deletion_risks
+from meshproof.kube.recreation import DeletionRisk, deletion_risks, stateless_deletion_risks
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import DatabasePlan
@@ -117,10 +117,21 @@ def require_recreation(
         OutageError: they might not.
         ApiError: that is unknown.
     """
-    if risks := deletion_risks(api, database, pods, scale_down=scale_down):
+    risks = deletion_risks(api, database, pods, scale_down=scale_down)
+    _refuse_risks(risks, where=f"{api.region}: {database.namespace(api.region)}")
+
+
+def require_stateless_recreation(handle: ClusterHandle, pods: Iterable[KubeObject]) -> None:
+    """Raise OutageError unless these pods without data are known to be recreated unchanged."""
+    with connected(handle, OutageError) as api:
+        _refuse_risks(stateless_deletion_risks(api, pods), where=handle.region)
+
+
+def _refuse_risks(risks: Sequence[DeletionRisk], *, where: str) -> None:
+    if risks:
         raise OutageError(
             f"{risks[0].consequence}; none was deleted",
-            where=f"{api.region}: {database.namespace(api.region)}",
+            where=where,
             expected="pods that are recreated unchanged and with their data",
             observed="; ".join(risk.observed for risk in risks),
             remedy="; ".join(dict.fromkeys(risk.remedy for risk in risks)),

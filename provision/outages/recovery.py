@@ -12,7 +12,7 @@ from meshproof.model.fleet import ClusterHandle, Fleet, OutageMode
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.guard import OutagePlanner
 from meshproof.provision.outages.journal import Rollback, apply_rollback
-from meshproof.provision.outages.lease import DisruptionLease, LeaseHeldError, has_lease
+from meshproof.provision.outages.lease import DisruptionLease, LeaseHeldError, has_lease, wait_for_expiry
 
 BOOT_TIMEOUT = timedelta(minutes=5)
 """The wait for an API server after its machines were started."""
@@ -67,27 +67,36 @@ class Recovery:
         self._heal_clusters([handle for handle, result in found if result is True])
         if any(isinstance(error, LeaseHeldError) for error in self.errors):
             return
-        restored = self.heal_cloud(fleet)
+        self.heal_cloud(fleet)
+        booting = fleet.cloud_account is not None and bool(self.healed)  # also if a local journal started the machines
         unreachable = [handle for handle, result in found if isinstance(result, OutageError)]
-        read_again = partial(has_lease, within=BOOT_TIMEOUT if restored else timedelta(0))
+        read_again = partial(has_lease, within=BOOT_TIMEOUT if booting else timedelta(0))
         found = map_concurrently(read_again, unreachable, catch=OutageError)
         self.errors += [result for _, result in found if isinstance(result, OutageError)]
         self._heal_clusters([handle for handle, result in found if result is True])
 
-    def heal_cloud(self, fleet: Fleet) -> bool:
-        """Apply the rollbacks in cloud tags, and return whether any was applied."""
-        before = len(self.healed)
+    def heal_cloud(self, fleet: Fleet) -> None:
+        """Apply the rollbacks in cloud tags."""
         for mode in sorted(fleet.cloud_account.outage_modes) if fleet.cloud_account else ():
             for region in fleet.plan.regions:
                 with self.attempt():
                     for rollback in cloud_outages(fleet).recorded_rollbacks(mode, region.name):
                         self.healed.append(apply_rollback(rollback))
-        return len(self.healed) > before
 
     def _heal_clusters(self, clusters: list[ClusterHandle]) -> None:
-        lease = DisruptionLease(clusters, holder=f"heal-{token_hex(3)}")
-        with self.attempt(), lease.held():
-            self.healed += lease.roll_back()
+        """Heal the clusters one by one, so that a Lease that cannot be taken does not keep another region down."""
+        results = map_concurrently(wait_for_expiry, clusters, catch=OutageError)
+        errors = [result for _, result in results if isinstance(result, OutageError)]
+        if held := [error for error in errors if isinstance(error, LeaseHeldError)]:
+            self.errors.append(held[0])
+            return
+        self.errors += errors
+        for handle, expired in results:
+            if isinstance(expired, OutageError):
+                continue
+            lease = DisruptionLease([handle], holder=f"heal-{token_hex(3)}")
+            with self.attempt(), lease.taken_over([(handle, expired)]):
+                self.healed += lease.roll_back()
 
 
 @contextmanager

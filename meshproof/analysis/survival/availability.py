@@ -130,15 +130,22 @@ def longest_downtime(outage: Outage, operations: Sequence[Operation], since: flo
 def client_interruptions(
     outage: Outage, operations: Sequence[Operation], since: float, until: float
 ) -> list[Interruption]:
-    """Find one client's interruptions. Its pace in the baseline determines what is a stall."""
+    """Find one client's interruptions in an outage."""
+    baseline = (outage.at(Milestone.STEADY) or outage.origin, outage.at(Milestone.INJECTING) or outage.origin)
+    found = interruptions_of(operations, baseline=baseline, since=since, until=until)
+    return [each for each in found if _blocked(operations, each)]  # and not merely idle
+
+
+def interruptions_of(
+    operations: Sequence[Operation], *, baseline: tuple[float, float], since: float, until: float
+) -> list[Interruption]:
+    """Find the interruptions of operations that are sorted by completion. Their pace in `baseline` defines a stall."""
     # A refusal is no effect of the fault, and must not turn the service between two of them into downtime.
     responses = [op.completed for op in operations if not is_error(op) or refusal_of(op)]
     errors = [op.completed for op in operations if is_error(op) and not refusal_of(op)]
-    steady = bisect_left(responses, outage.at(Milestone.STEADY) or outage.origin)
-    injected = bisect_left(responses, outage.at(Milestone.INJECTING) or outage.origin)
+    steady, injected = (bisect_left(responses, at) for at in baseline)
     stall = JITTER_S + _longest_interval(responses[steady:injected])
-    found = find_interruptions(responses, errors, since=since, until=until, stall=stall)
-    return [each for each in found if _blocked(operations, each)]  # and not merely idle
+    return find_interruptions(responses, errors, since=since, until=until, stall=stall)
 
 
 def measure_availability(

@@ -18,6 +18,7 @@ from meshproof.analysis.survival.availability import (
     MIN_WRITE_ATTEMPTS,
     AccessType,
     exceeds_budget,
+    interruptions_of,
     is_error,
     longest_stall,
     select_operations,
@@ -28,14 +29,14 @@ from meshproof.analysis.survival.impact import (
     spared_canaries,
     unavailable_ranges,
 )
-from meshproof.analysis.survival.interruptions import STABLE_S
+from meshproof.analysis.survival.interruptions import NEGLIGIBLE_S, STABLE_S
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
-from meshproof.model.facts.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
+from meshproof.model.facts.operation import READS, TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
 from meshproof.polling import poll
 from meshproof.probes.database.interface import (
@@ -264,7 +265,7 @@ class _ExperimentRun:
             tuple(operation for operation in operations if operation.is_canary),
         )
 
-    def _require_safe(self, targets: Sequence[str]) -> None:
+    def _require_safe(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
         """Establish that the survivors can carry the database. The injection starts after the guard's last call."""
         context = self._context
         self._first_action = None
@@ -276,10 +277,20 @@ class _ExperimentRun:
             regions=targets,
             accepted=context.accepted,
         )
-        _require_healthy(context, _LAST_CHECK)  # last, because listing the ranges can take minutes
+        # Last, because listing the ranges can take minutes.
+        unserved = partial(self._unserved_client, history)
+        require_healthy(context.plan, context.database, context.monitor.pods, _LAST_CHECK, client_problem=unserved)
         if self._events[-1].milestone is Milestone.INJECTING:
             self._events.pop()
         self._first_action = self._mark(Milestone.INJECTING)
+
+    def _unserved_client(self, history: HistoryRecorder) -> str:
+        """Describe a client without a recent acknowledgement, or return "". The database's status may not show that."""
+        now = time.monotonic()
+        for last in history.last_acks(self._regions):
+            if (seconds := now - last.completed) > NEGLIGIBLE_S:
+                return f"{last.data} has not answered clients in {last.region} for {seconds:.0f} s"
+        return ""
 
     def _pods_after(self) -> tuple[DatabasePod, ...]:
         """List the pods, or record a gap: an API server that has not returned must not cost the whole record."""
@@ -354,7 +365,8 @@ class _ExperimentRun:
             self._workload.local = False
             try:
                 with self._watchdog(partial(self._downtime, history, samples, survivors)):
-                    self._terminations = self._context.outages.begin(order, partial(self._require_safe, targets))
+                    precondition = partial(self._require_safe, history, targets)
+                    self._terminations = self._context.outages.begin(order, precondition)
                 if self._aborted:
                     return
                 since = self._mark(Milestone.EFFECTIVE)
@@ -412,7 +424,19 @@ class _ExperimentRun:
         now = time.monotonic()
         oldest = min((op.completed for op in self._last_acks(history, survivors)), default=now)
         totals = unavailable_ranges(list(samples.ranges), survivors, since, now)
-        return timedelta(seconds=max(now - max(since, oldest), longest_excess(totals, self._impact.ranges)))
+        ranges = longest_excess(totals, self._impact.ranges)
+        interrupted = self._interrupted_time(history, survivors, since)
+        return timedelta(seconds=max(now - max(since, oldest), ranges, interrupted))
+
+    def _interrupted_time(self, history: HistoryRecorder, survivors: Sequence[str], since: float) -> float:
+        """Add up (s) the interruptions of the worst client, so that a few successes do not restart the count."""
+        steady, now = self._events[0].at, time.monotonic()
+        clients = grouped((_client_of(op), op) for op in reversed(history.completed_since(steady)))
+        found = (
+            interruptions_of(clients.get(_client_of(op), ()), baseline=(steady, since), since=since, until=now)
+            for op in self._last_acks(history, survivors)
+        )
+        return max((sum(each.unavailable for each in interruptions) for interruptions in found), default=0.0)
 
     def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
         """Return (region, delay, its one request, session) for nodes that are about to lose their quorum.
@@ -614,6 +638,10 @@ def save_logs(context: ExperimentContext, name: str) -> list[str]:
         else:
             remarks.append(f"log of {pod} unavailable: {tail}")
     return remarks
+
+
+def _client_of(operation: Operation) -> tuple[str, str, bool]:
+    return operation.region, operation.data, operation.op_type in READS
 
 
 def _require_healthy(context: ExperimentContext, within: timedelta) -> None:

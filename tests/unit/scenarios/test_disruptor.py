@@ -1,6 +1,7 @@
 """A check can inject only what it declares, with consent, and only while the database can bear it."""
 
 import ast
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -11,8 +12,9 @@ from meshproof.fixtures.checks import all_checks
 from meshproof.model import disruption
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.plan import Canary
 from meshproof.probes.preflight import roles
-from meshproof.provision.outages import OutageError
+from meshproof.provision.outages import OutageError, pods
 from meshproof.provision.outages.components import plan_pod_deletion
 from meshproof.provision.outages.guard import OutageSteps
 from meshproof.provision.provider import allow_disruption
@@ -32,10 +34,10 @@ def context(tmp_path, monkeypatch):
         yield context
 
 
-def refusal(context, *, declared=disruption.DELETE_DATABASE_POD, region=EAST, capabilities=CALICO):
+def refusal(context, *, declared=disruption.DELETE_DATABASE_POD, region=EAST, capabilities=CALICO, plan=PLAN):
     """Try to delete a database pod. Return why that was refused, or ""."""
     injected = []
-    fleet = Fleet(PLAN, "attach", (), capabilities, state_dir=str(context.folder))
+    fleet = Fleet(plan, "attach", (), capabilities, state_dir=str(context.folder))
     disruptor = Disruptor(local_guard(fleet), None, declared, lambda: context.database)
     reason = ""
     try:
@@ -74,7 +76,15 @@ def test_no_pod_is_deleted_unless_all_data_keeps_its_quorum(context):
     assert "--accept-quorum-loss shop" in refusal(context)
 
 
-def test_a_dns_or_cni_pod_without_a_controller_is_not_deleted():
+@pytest.mark.parametrize(("query", "reason"), [("SELECT 1", ""), ("SELECT typo", "the canary orders fails")])
+def test_no_pod_is_deleted_while_a_canary_fails(context, query, reason):
+    plan = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", query, "orders"),)))
+    observed = refusal(context, plan=plan)
+    assert (reason in observed, bool(observed)) == (True, bool(reason))
+
+
+def test_a_dns_or_cni_pod_without_a_controller_is_not_deleted(monkeypatch):
+    monkeypatch.setattr(pods, "connected", lambda *_: nullcontext())
     with pytest.raises(OutageError, match="would not be recreated"):
         plan_pod_deletion(SimpleNamespace(region=EAST), [{"metadata": {"name": "coredns"}}], grace_seconds=0)
 
@@ -143,16 +153,60 @@ def is_write(node):
     return isinstance(node, ast.Attribute) and node.attr in ("create", "patch", "delete", "inject")
 
 
-def writers():
+def writers(modules):
     found = {}
-    for folder in ("meshproof/cli", "meshproof/gathering", "meshproof/scenarios", "fixtures", "probes", "suites"):
-        for path in sorted((ROOT / folder).rglob("*.py")):
-            for top in ast.parse(path.read_text()).body:
-                for each in top.body if isinstance(top, ast.ClassDef) else [top]:
-                    if any(map(is_write, ast.walk(each))):
-                        found.setdefault(str(path.relative_to(ROOT)), set()).add(getattr(each, "name", ""))
+    for path, module in modules.items():
+        for top in module.body:
+            for each in top.body if isinstance(top, ast.ClassDef) else [top]:
+                if any(map(is_write, ast.walk(each))):
+                    found.setdefault(path, set()).add(getattr(each, "name", ""))
     return found
 
 
-def test_nothing_goes_around_the_guard():
-    assert writers() == OWN_WRITES, "to change what a run does not own, return OutageSteps and use the Disruptor"
+@pytest.fixture(scope="module")
+def modules():
+    """The syntax trees of the code above provision/, by path."""
+    folders = ("meshproof/cli", "meshproof/gathering", "meshproof/scenarios", "fixtures", "probes", "suites")
+    paths = (path for folder in folders for path in sorted((ROOT / folder).rglob("*.py")))
+    return {str(path.relative_to(ROOT)): ast.parse(path.read_text()) for path in paths}
+
+
+ADVICE = "to change what a run does not own, return OutageSteps and use the Disruptor"
+
+
+def test_nothing_goes_around_the_guard(modules):
+    assert writers(modules) == OWN_WRITES, ADVICE
+
+
+OUTAGES = "meshproof.provision.outages"
+HARMLESS = {"OutageError", "OutageRequest", "Outages", "OutageSteps", "PARTITION_MODES", "component_ttl", "has_stopped"}
+"""What a check may import from `OUTAGES`, apart from planners. The rest can inject, as `scale_to_zero` does."""
+
+
+def unguarded_imports(module):
+    for node in ast.walk(module):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+            for name in (each.name for each in node.names if f"{prefix}{each.name}".startswith(OUTAGES)):
+                if name not in HARMLESS and not name.startswith("plan_"):
+                    yield name
+
+
+def test_checks_cannot_import_what_injects_a_fault(modules):
+    checks = {
+        path: tree for path, tree in modules.items() if path.startswith(("meshproof/scenarios", "probes", "suites"))
+    }
+    found = {(path, name) for path, module in checks.items() for name in unguarded_imports(module)}
+    assert found == {("meshproof/scenarios/disruptor.py", "Guard")}, ADVICE
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        f"from {OUTAGES}.replicas import scale_to_zero",
+        f"import {OUTAGES}.pods",
+        "from meshproof.provision import outages",
+    ],
+)
+def test_an_import_that_can_inject_is_found(source):
+    assert list(unguarded_imports(ast.parse(source)))

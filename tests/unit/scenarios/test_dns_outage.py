@@ -12,6 +12,7 @@ import pytest
 from meshproof.analysis.dns.zones import shared_zone
 from meshproof.fixtures.checks import call_check
 from meshproof.kube.errors import DeadlineExceeded, ProbeError
+from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import DnsResponse, ProbeOutcome
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.verdict import Outcome
@@ -19,6 +20,7 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.outages import components
 from meshproof.provision.outages import pods as target_pods
 from meshproof.provision.outages.guard import OutageSteps
+from meshproof.provision.outages.pods import require_recreation
 from meshproof.scenarios import dns_outage
 from meshproof.scenarios.disruptor import Disruptor
 from meshproof.scenarios.pod_churn import PodChurn
@@ -206,6 +208,30 @@ def test_servers_that_do_not_become_ready_are_violated(model):
     verdict = model.run(RESTART)
     assert verdict.outcome is Outcome.VIOLATED
     assert "0 of 2 DNS servers are ready" in verdict.observed
+
+
+@pytest.mark.parametrize("check", [SERVER_LOSS, REMOTE_OUTAGE, RESTART])
+def test_no_dns_fault_follows_a_replacement_that_does_not_start(model, check):
+    model.cluster(LAST).replacement_status = {"conditions": []}
+    model.run(SERVER_LOSS)
+    with pytest.raises(RequirementInconclusive, match=f"not Ready: {LAST}/coredns-a"):
+        model.run(check)
+    assert model.changes == [f"{LAST}: delete coredns-a"]
+
+
+def test_an_evicted_dns_pod_prevents_nothing(model):
+    model.cluster(FIRST).pods["coredns-b"]["status"] = {"phase": "Failed"}
+    assert model.run(REMOTE_OUTAGE).outcome is Outcome.MET
+
+
+def test_a_database_pod_without_a_controller_and_a_volume_is_not_deleted(model, monkeypatch):
+    monkeypatch.setattr(target_pods, "require_recreation", require_recreation)
+    member = model.cluster(FIRST).pods["cockroachdb-0"]
+    del member["metadata"]["ownerReferences"]
+    member["spec"]["containers"] = [{"name": "db", "args": ["start", "--store=type=mem,size=1GiB"]}]
+    with pytest.raises(RequirementInconclusive, match=r"ephemeral store.*has no controller"):
+        model.run(NEW_ADDRESS)
+    assert model.changes == []
 
 
 def test_no_database_pod_is_deleted_without_a_login(model):

@@ -1,23 +1,29 @@
 """The guard's refusals, the Lease, and healing from another machine, in virtual time."""
 
 import json
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import count
+from unittest.mock import Mock
 
 import pytest
+from tenacity import wait_fixed
 
 from meshproof.cli.commands import heal
 from meshproof.cli.main import main
 from meshproof.fixtures.guard import guard_of
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.fleet import OutageMode
+from meshproof.model.fleet import CloudAccount, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest, lease
-from meshproof.provision.outages.recovery import exclusive_disruption
+from meshproof.provision.outages.guard import OutageSteps
+from meshproof.provision.outages.recovery import Recovery, exclusive_disruption
 from meshproof.scenarios.preconditions import survival_requirements
 from meshproof.storage.run_folder import Run
-from meshproof.storage.safety import record_violation, stop_disruptions
-from tests.unit.provision.outages.api_double import ApiServers
-from tests.unit.scenarios.survival.model import EAST, PLAN, REGIONS, WEST
-from tests.unit.scenarios.survival.virtual_time import virtual_time
+from meshproof.storage.safety import record_violation, stop_disruptions, stop_reason
+from tests.unit.provision.outages.api_double import ApiServers, Client
+from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST
+from tests.unit.scenarios.survival.virtual_time import Thread, virtual_time
 
 REQUEST = OutageRequest(OutageMode.PODS, (EAST,))
 
@@ -76,7 +82,7 @@ def test_a_second_run_is_refused(servers, clock, delay):
 
 @pytest.mark.usefixtures("first_run")
 def test_of_two_runs_that_saw_no_lease_only_one_gets_it(servers, monkeypatch):
-    monkeypatch.setattr(lease, "_wait_for_expiry", lambda _handle: {})
+    monkeypatch.setattr(lease, "wait_for_expiry", lambda _handle: {})
     with pytest.raises(lease.LeaseHeldError), exclusive_disruption(servers.fleet("b"), "b"):
         pytest.fail("the block must not run")
     assert [each["spec"]["holderIdentity"] for each in servers.leases.values()] == ["first"] * 3
@@ -122,6 +128,98 @@ def test_a_forged_record_is_reported_and_not_applied(servers, capsys, text):
     servers.leases[EAST]["metadata"]["annotations"][lease.ROLLBACKS] = text
     assert main(["heal", "prod.yaml"]) != 0
     assert "cannot be read" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("outage")
+@pytest.mark.parametrize("region", [CENTRE, WEST])
+def test_a_lease_that_cannot_be_taken_does_not_keep_another_region_down(servers, region):
+    servers.unreachable = {"first"}
+    servers.leases[region]["metadata"]["annotations"][lease.ROLLBACKS] = "{"
+    assert main(["heal", "prod.yaml"]) != 0
+    assert servers.replicas[EAST] == 3
+
+
+def test_heal_waits_for_machines_that_a_local_journal_has_started(servers, clock):
+    fleet = replace(servers.fleet("laptop"), cloud_account=CloudAccount("aws", "1", frozenset()))
+    servers.unreachable = {EAST}
+    Thread(clock, lambda: (clock.sleep(40), servers.unreachable.clear())).start()
+    recovery = Recovery()
+    recovery.healed.append("the instances are running")
+    recovery.heal_environment(fleet)
+    assert recovery.errors == []
+
+
+@pytest.fixture
+def die(servers, monkeypatch):
+    """Return a function after which only so many more requests of a machine arrive."""
+    connect, remaining = Client._connect, {}
+
+    def count_down(client, path):
+        if client.machine in remaining:
+            remaining[client.machine] -= 1
+            if remaining[client.machine] < 0:
+                servers.unreachable.add(client.machine)
+        connect(client, path)
+
+    monkeypatch.setattr(Client, "_connect", count_down)
+    return remaining.__setitem__
+
+
+def run_an_outage(servers, machine):
+    with suppress(OutageError), exclusive_disruption(servers.fleet(machine), machine):
+        outages = servers.outages(machine)
+        outages.begin(REQUEST)
+        outages.heal()
+
+
+def assert_heal_leaves_nothing(servers):
+    recovery = Recovery()
+    recovery.heal_environment(servers.fleet("laptop"))
+    assert (recovery.errors, servers.leases, set(servers.replicas.values())) == ([], {}, {3})
+
+
+def test_heal_leaves_nothing_after_a_death_at_any_request(servers, die, monkeypatch):
+    monkeypatch.setattr("meshproof.polling.POLL_BACKOFF", wait_fixed(30))  # a dead machine need not retry often
+    left_down = 0
+    for requests in count():
+        machine = f"runner-{requests}"
+        die(machine, requests)
+        run_an_outage(servers, machine)
+        left_down += servers.replicas[EAST] == 0
+        assert_heal_leaves_nothing(servers)
+        if machine not in servers.unreachable:
+            break
+    assert left_down
+
+
+def test_heal_resumes_after_its_own_death_at_any_request(servers, die, monkeypatch):
+    monkeypatch.setattr("meshproof.polling.POLL_BACKOFF", wait_fixed(30))
+    monkeypatch.setattr(lease, "DURATION", timedelta(0))  # no requests are spent on waiting for the expiry
+    for requests in count():
+        runner, healer = f"runner-{requests}", f"healer-{requests}"
+        servers.on_scale = lambda _region, replicas, runner=runner: replicas or servers.unreachable.add(runner)
+        run_an_outage(servers, runner)
+        assert servers.replicas[EAST] == 0
+        die(healer, requests)
+        recovery = Recovery()
+        recovery.heal_environment(servers.fleet(healer))
+        assert recovery.errors or servers.replicas[EAST] == 3
+        assert_heal_leaves_nothing(servers)
+        if healer not in servers.unreachable:
+            break
+
+
+@pytest.mark.usefixtures("first_run")
+def test_no_fault_follows_one_whose_pods_did_not_return(servers, tmp_path):
+    run = Run("first", tmp_path, datetime.now(UTC))
+    steps = OutageSteps((), tuple, settle=Mock(side_effect=OutageError("the pods were not Ready in time")))
+    guard = guard_of(run, servers.fleet("first"), ())
+    guard.begin("DNS outage", lambda: steps, ttl=REQUEST.ttl, precondition=lambda: None)
+    with pytest.raises(OutageError):
+        guard.heal()
+    assert stop_reason(run) == "a rollback did not succeed: the pods were not Ready in time"
+    with pytest.raises(OutageError, match="no fault was injected: a rollback"):
+        servers.outages("first", guard=guard_of(run, servers.fleet("first"), ())).begin(REQUEST)
 
 
 CHANGES = {

@@ -25,12 +25,25 @@ class FakeApi:
     def __init__(self, selector, namespace):
         self.selector, self.namespace, self.deleted = selector, namespace, []
         self.labels = {"node-1": "route-reflector=true", "node-2": "", "node-3": ""}
+        self.owners = [{"kind": "DaemonSet", "name": "calico-node", "controller": True}]
+        self.daemon_set = {
+            "metadata": {"generation": 2},
+            "spec": {"updateStrategy": {"type": "OnDelete"}},
+            "status": {"observedGeneration": 2, "desiredNumberScheduled": 3, "updatedNumberScheduled": 3},
+        }
 
     def agent(self, node):
-        metadata = {"name": f"agent-on-{node}", "namespace": self.namespace, "uid": node}
+        metadata = {
+            "name": f"agent-on-{node}",
+            "namespace": self.namespace,
+            "uid": node,
+            "ownerReferences": self.owners,
+        }
         return {"metadata": metadata, "spec": {"nodeName": node, "containers": [{"name": "agent"}]}}
 
     def get(self, path, **parameters):
+        if path.endswith("/daemonsets/calico-node"):
+            return self.daemon_set
         (selector,) = parameters.values()
         if path == "/api/v1/nodes":
             return {"items": [{"metadata": {"name": name}} for name, label in self.labels.items() if label == selector]}
@@ -85,4 +98,21 @@ def test_fails_without_control_plane_pods(restart):
     api = FakeApi(CILIUM, "kube-system")
     with pytest.raises(OutageError, match="no mesh control plane pods"):
         restart(api, Cni.CALICO_BGP)
+    assert api.deleted == []
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        (lambda api: api.owners.clear(), "has no controller"),
+        (lambda api: api.daemon_set["metadata"].update(deletionTimestamp="2026-01-01T00:00:00Z"), "has been deleted"),
+        (lambda api: api.daemon_set["metadata"].update(generation=3), "another template"),
+        (lambda api: api.daemon_set["status"].pop("updatedNumberScheduled"), "another template"),
+    ],
+)
+def test_refuses_agents_that_might_not_return_as_they_were(restart, change, message):
+    api = FakeApi(CALICO, "calico-system")
+    change(api)
+    with pytest.raises(OutageError, match=message):
+        restart(api, route_reflectors=RouteReflectors(nodes=("node-2",)))
     assert api.deleted == []

@@ -10,7 +10,7 @@ from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Budgets, Canary, OutageSettings
 from meshproof.model.verdict import Outcome
 from meshproof.probes.database.interface import DatabaseError
-from meshproof.scenarios.survival.experiments import Experiment
+from meshproof.scenarios.survival.experiments import Experiment, FaultDurations
 from meshproof.suites.survival.test_failover import (
     test_failover_after_pod_loss,
     test_failover_from_primary_region,
@@ -60,6 +60,14 @@ def test_rto_ends_when_service_stays_back(tmp_path, fail, database, when, outcom
     assert database == "shop" or "% of the surviving regions' " in verdict.observed
 
 
+@pytest.mark.parametrize("database", ["meshproof", "shop"])
+def test_brief_service_does_not_prolong_an_outage_beyond_the_plan(tmp_path, fail, database):
+    fail(database, "lost_at", lambda t: t % 28 < 25)
+    (outage,) = record(tmp_path, [PODS_WEST], plan=DEFAULTS)
+    without_service = outage.at(Milestone.HEALING) - outage.at(Milestone.INJECTING) - 3
+    assert without_service <= FaultDurations.of(DEFAULTS, PODS_WEST).longest_downtime.total_seconds()
+
+
 @pytest.mark.parametrize(
     ("database", "when", "outcome"),
     [
@@ -95,10 +103,15 @@ def test_lost_pod_must_not_become_ready(tmp_path, delay, outcome):
     assert test_failover_after_pod_loss(PLAN, [outage]).outcome is outcome
 
 
-def test_range_that_survivors_cannot_report_is_no_allowance(tmp_path):
-    outages = record(
-        tmp_path, [PODS_WEST], "replicas moved", voters={"logs.lines": (7, 8, 9)}, accepted=["logs"], plan=DEFAULTS
-    )
+@pytest.mark.parametrize("dropped", [False, True])
+def test_range_that_survivors_cannot_report_is_no_allowance(tmp_path, monkeypatch, dropped):
+    voters = {"logs.lines": (7, 8, 9)}
+    facts = Model(Clock(), PLAN, voters=voters).read_placement()
+    *others, logs = facts.placement
+    facts = replace(facts, placement=(*others, replace(logs, dropped=dropped)))
+    monkeypatch.setattr(Model, "read_placement", lambda _: facts)
+    accepted = [] if dropped else ["logs"]
+    outages = record(tmp_path, [PODS_WEST], "replicas moved", voters=voters, accepted=accepted, plan=DEFAULTS)
     verdict = test_failover_after_pod_loss(DEFAULTS, outages)
     assert verdict.outcome is Outcome.VIOLATED
     assert "ranges_unavailable" in verdict.observed

@@ -2,11 +2,13 @@
 
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from meshproof.analysis.survival.interruptions import NEGLIGIBLE_S
 from meshproof.model.fleet import OutageMode
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.recovery import Recovery, exclusive_disruption
@@ -49,7 +51,10 @@ SECONDS = st.integers(0, 60)
 NODE = st.sampled_from(sorted(NODES))
 RUNNERS = st.builds(Runner, st.sampled_from(REGIONS), SECONDS, st.integers(0, 30), st.none() | SECONDS)
 VOTERS = st.lists(NODE, min_size=5, max_size=5, unique=True).map(tuple)
-INCIDENTS = st.builds(Incident, SECONDS, st.sampled_from(["dead", "unready", "moved", "denied"]), NODE, VOTERS)
+KINDS = st.sampled_from(["dead", "unready", "moved", "denied", "stalled", "expiring"])
+INCIDENTS = st.builds(Incident, SECONDS, KINDS, NODE, VOTERS)
+STALL_S = 25
+"""Longer than the last check waits. The database's status does not show a stall."""
 
 
 class Simulation:
@@ -73,6 +78,8 @@ class Simulation:
             "a node is down": self.model.dead | self.model.unready,
             "a range loses quorum": max(shares) >= 0.5,
             "the rollback is denied": self.servers.denies_scale_up,
+            "the credentials expire": self.servers.expiry,
+            "SQL is stalled": 0 < self.model.stalled_until - self.clock.now < STALL_S - NEGLIGIBLE_S - 1,
         }
         self.injected.append((region, [danger for danger, present in dangers.items() if present]))
         self.model.lose(OutageMode.PODS, [region])
@@ -82,6 +89,10 @@ class Simulation:
             self.model.voters["shop.orders"] = incident.voters
         elif incident.kind == "denied":
             self.servers.denies_scale_up = True
+        elif incident.kind == "expiring":
+            self.servers.expiry = datetime.now(UTC)
+        elif incident.kind == "stalled":
+            self.model.stalled_until = self.clock.now + STALL_S
         else:
             getattr(self.model, incident.kind).add(incident.node)
 
@@ -147,6 +158,7 @@ def test_no_unsafe_injection_and_nothing_left(tmp_path_factory, runners, inciden
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "dead")], [], id="a survivor dies"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "unready")], [], id="a survivor is unready"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "moved", voters=(1, 2, 3, 4, 7))], [], id="3+1+1"),
+        pytest.param([Runner(EAST, timer_takes=30)], [Incident(30, "stalled")], [], id="SQL stalls"),
     ],
 )
 def test_events_while_the_timer_starts(tmp_path, runners, incidents, lost):

@@ -198,7 +198,29 @@ def test_the_command_does_not_start_without_a_baseline(world, cli, capsys):
     assert not (world.folder / "started").exists()
 
 
-@pytest.mark.parametrize("arguments", ["--for=soon", "--for=2d", "--for=1s true", "--expect-loss=x", "no-such-program"])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "--for=soon",
+        "--for=2d",
+        "--for=0s",
+        "--for=",
+        "--for=1s true",
+        "--expect-loss=x",
+        "--expect-loss=",
+        "no-such-program",
+        "/",
+    ],
+)
 def test_bad_input_creates_nothing(world, cli, arguments):
     assert cli(*arguments.split()) == 4
     assert list(world.folder.iterdir()) == []
+
+
+def test_a_command_that_cannot_start_is_an_error_and_leaves_nothing(world, cli, capsys):
+    script = world.folder / "upgrade"
+    script.write_text("no interpreter is named")
+    script.chmod(0o700)
+    assert cli("--", str(script)) == 4
+    assert "Traceback" not in capsys.readouterr().err
+    assert world.model.tables == {}
