@@ -24,7 +24,6 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.components import plan_database_pod_deletion, plan_pod_deletion, plan_scale_down
-from meshproof.provision.outages.replicas import has_stopped
 from meshproof.scenarios.disruptor import RECOVERY_TIMEOUT, Disruptor
 from meshproof.scenarios.pod_churn import Condition
 from meshproof.scenarios.preconditions import PreconditionError
@@ -207,7 +206,8 @@ class DnsOutage:
 
 
 def _has_left(pod: KubeObject) -> bool:
-    return bool(pod["metadata"].get("deletionTimestamp")) or has_stopped(pod)
+    """Return whether a pod is terminating, or was evicted and is never going to be Ready."""
+    return "deletionTimestamp" in pod["metadata"] or pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
 
 
 def _is_serving(pod: KubeObject) -> bool:
