@@ -155,7 +155,9 @@ requirements:
       observation: >-
         Reads the version of every node that was not replaced, and the database image of every StatefulSet and pod. No
         registry is queried.
-      met: All versions are equal. All images are equal and have a digest or a tag other than `latest`.
+      met: >-
+        All versions are equal. All images have the same digest or, without one, the same name and a tag other than
+        `latest`. Their registries may differ.
       violated: >-
         Versions or images differ, an image is not pinned, or a `cockroachdb/cockroach` tag lacks its leading `v`.
       inconclusive: Nodes, StatefulSets or pods could not be read, or a node that is not dead reports no version.

@@ -17,7 +17,7 @@ from meshproof.analysis.formation.members import (
     planned_members,
     pod_templates,
 )
-from meshproof.analysis.parsers.images import image_digest, image_tag
+from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
 from meshproof.model.facts import COCKROACHDB, Database, DisruptionBudget, NodeCapacity, Workloads
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -313,9 +313,14 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
         ObjectRef(sts.region, f"StatefulSet {sts.name}"): sts.image for sts in workloads.stateful_sets
     }
     images |= {PodRef(pod.region, pod.name): pod.image for pod in workloads.pods}
-    uses: Counter[str] = Counter(images.values())
+    uses = {
+        image: sum(is_same_image(image, each) for each in images.values()) for image in dict.fromkeys(images.values())
+    }
     # An invalid tag is never the reference, even if it is the most common.
-    reference = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
+    common = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
+    # A tag matches all of its digests, which must also match each other.
+    pinned = [image for image in uses if image_digest(image) and is_same_image(image, common)]
+    reference = max(pinned, key=uses.__getitem__, default=common)
     for image, users in grouped((image, user) for user, image in images.items()).items():
         subject = format_list(users)
         if not _has_valid_tag(image):
@@ -324,7 +329,7 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
             yield Finding(subject, f"image tag v{tag}", image, cause)
         elif image_tag(image) in ("", "latest") and not image_digest(image):
             yield Finding(subject, "a pinned image", image, "each pull may fetch a different version")
-        elif image != reference:
+        elif not is_same_image(image, reference):
             yield Finding(subject, f"image {reference}, as elsewhere", image)
 
 

@@ -275,8 +275,9 @@ requirements:
     needs: [policy, cni-agents]
     method:
       observation: >-
-        For Calico, reads the federation status from Typha's log and the GlobalNetworkSets with the database label. For
-        Cilium, reads every agent's ipcache and remote cluster status.
+        For Calico, reads the federation status from Typha's log and the GlobalNetworkSets with the database label or,
+        without either, the network sets that the database's policy admits to the SQL port. For Cilium, reads
+        every agent's ipcache and remote cluster status.
       met: >-
         For each ordered cluster pair, federation is in sync, or the network sets or all agents have every remote
         database pod's address.

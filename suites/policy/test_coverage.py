@@ -6,6 +6,8 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from meshproof import ClusterRef, PodRef, RegionRef, requirement
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.calico.network_sets import admitted_sets
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.decide import Evaluator, subject_may_select, unmodelled_policies
 from meshproof.analysis.policy.model import (
@@ -23,12 +25,13 @@ from meshproof.analysis.policy.model import (
 )
 from meshproof.analysis.policy.read import snapshot_of
 from meshproof.analysis.policy.remainder.allowed import find_validation_error
+from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.model.facts import Policies, PolicyEndpoint, RemoteEndpoints
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
-from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 
@@ -218,12 +221,22 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
     gaps = gap_findings(policies.gaps, "remotes", "endpoints")
     unread = {gap.region for gap in policies.gaps_in("remotes", "endpoints")}
     violations: list[Finding] = []
+    by_other_labels: list[tuple[str, str]] = []
     examined = 0
     for local, remote in plan.ordered_pairs():
         views = remotes.get((local.name, remote.name), [])
         subject = "engine of " + RegionRef(local.name) + ", pods of " + RegionRef(remote.name)
+        if not views and _is_admitted_by_sets(plan, policies, local.name, remote.name):
+            examined += 1
+            by_other_labels.append((local.name, f"{remote.name} by {NETWORK_SET}"))
+            continue
         if not views:
-            if local.name not in unread:
+            unknown = [
+                gap for gap in policies.gaps_in("objects", "endpoints") if gap.region in (local.name, remote.name)
+            ]
+            if unknown and plan.cni is Cni.CALICO_BGP:  # a policy may select a set that has the pods
+                gaps += (each for each in gap_findings(unknown) if each not in gaps)
+            elif local.name not in unread:
                 cause = "the policy engine has only local endpoints, so remote pods match no selector"
                 observed = "no federation, network set or identities for the remote cluster"
                 violations.append(Finding(subject, "remote pods to be selectable by label", observed, cause))
@@ -245,10 +258,22 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
         expected="every cluster's policy engine can identify the database pods of every other cluster",
         examined=examined,
         what="remote endpoint sources",
-        measured=format_groups((view.region, f"{view.remote} by {view.source}") for view in policies.remotes),
+        measured=format_groups(
+            [*((view.region, f"{view.remote} by {view.source}") for view in policies.remotes), *by_other_labels]
+        ),
         violations=violations,
         gaps=gaps,
     )
+
+
+def _is_admitted_by_sets(plan: Plan, policies: Policies, local: str, remote: str) -> bool:
+    """Return whether the database's policy selects network sets, by any label, with all database pods of `remote`."""
+    if plan.cni is not Cni.CALICO_BGP:
+        return False
+    sets = admitted_sets(snapshot_of(policies, plan), planned_pod(plan, local), database_of(plan).sql_port)
+    admitted = dual_stack_set(net for each in sets for net in each.nets)
+    addresses = [pod.address for pod in database_pods(plan, policies) if pod.region == remote and pod.address]
+    return bool(addresses) and all(address_number(address) in admitted for address in addresses)
 
 
 def _address_findings(

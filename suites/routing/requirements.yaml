@@ -251,8 +251,8 @@ requirements:
     method:
       observation: Reads the IPPools of every cluster. Service CIDRs are included only with `cni.services_routed`.
       met: >-
-        Each remote CIDR has an IPPool with exactly that CIDR, `disabled: true`, `natOutgoing: false`, and the
-        encapsulation type and mode of the remote cluster's pod pool.
+        Each remote CIDR is covered by IPPools with `disabled: true`, `natOutgoing: false`, and the encapsulation of the
+        remote cluster's pod pool. `Always` and `CrossSubnet` are equivalent unless the regions share a node subnet.
       violated: >-
         Such a pool is missing or has other settings, or there is an additional disabled pool outside the local pod
         CIDR.
@@ -328,10 +328,11 @@ requirements:
       met: >-
         Each prefix originates in its cluster's AS and is an owned IPAM block, an aggregate within the pod CIDR, a
         routed service CIDR or a /32 in it (`externalTrafficPolicy: Local`), or a pod or tunnel /32 via the node that
-        hosts it or else owns its block.
+        hosts it or else owns its block. A range in the cluster's `serviceLoadBalancerIPs` or `serviceExternalIPs`, or a
+        /32 in it, is accepted unless it overlaps a pod CIDR, service CIDR or node subnet.
       violated: >-
         A path has another origin AS or any other prefix, such as a default route, a VPC CIDR or an unowned block.
-      inconclusive: A node's RIB, or a cluster's inventory or IPAM blocks, could not be read.
+      inconclusive: A node's RIB, or a cluster's inventory, IPAM blocks or BGPConfiguration, could not be read.
     remedy: >-
       Check `regions[].as_number`, `pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file. If the
       file is correct, withdraw the prefix at its origin and restrict the peering with a BGPFilter.

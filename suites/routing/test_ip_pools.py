@@ -1,11 +1,12 @@
 """Check IP pools for remote CIDRs, SNAT exemptions and allowed tunnel sources."""
 
 from collections import defaultdict
+from dataclasses import replace
 from ipaddress import IPv4Network, collapse_addresses
 
 from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.reachability.matrix import check_source_preserved
-from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.analysis.routing.expected import effective_mode, planned_nodes
 from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -55,6 +56,7 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
         local = pools[region.name]
         if not local:
             continue
+        disabled = [pool for pool in local if pool.disabled and not pool.load_balancer]
         remote_cidrs = {
             cidr: (kind, other)
             for other in plan.others(region.name)
@@ -64,20 +66,24 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
         for cidr, (kind, other) in remote_cidrs.items():
             examined += 1
             subject = RegionRef(region.name) + f": pool for {cidr}, the {kind} CIDR of " + RegionRef(other.name)
-            matching = [pool for pool in local if pool.cidr == cidr]
-            if not matching:
+            matching = [pool for pool in local if pool.cidr == cidr or (pool in disabled and pool.cidr.overlaps(cidr))]
+            if not covers(collapse_addresses(pool.cidr for pool in matching), cidr):
                 violations.append(
                     Finding(
                         subject,
                         "a disabled pool",
-                        "IPPool not found",
+                        f"IPPools for only {format_list(pool.cidr for pool in matching)}"
+                        if matching
+                        else "IPPool not found",
                         "routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated",
                     )
                 )
             violations += [
                 Finding(subject + f" ({pool.name})", expected, observed, cause, layer)
                 for pool in matching
-                for layer, expected, observed, cause in _pool_deviations(pool, _encapsulation(plan, other, addressing))
+                for layer, expected, observed, cause in _pool_deviations(
+                    plan, pool, _encapsulation(plan, other, addressing)
+                )
             ]
         violations += [
             Finding(
@@ -86,9 +92,8 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
                 "not a planned CIDR of a remote cluster",
                 "routes for the CIDR are imported and exported, and traffic to it is exempt from SNAT",
             )
-            for pool in local
-            if pool.disabled and not pool.load_balancer
-            if pool.cidr not in remote_cidrs and not covers(region.pod_cidrs, pool.cidr)
+            for pool in disabled
+            if not covers(collapse_addresses(remote_cidrs), pool.cidr) and not covers(region.pod_cidrs, pool.cidr)
         ]
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
@@ -273,7 +278,9 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
     )
 
 
-def _pool_deviations(pool: AddressPool, encapsulation: tuple[str, str]) -> list[tuple[Layer, str, str, str]]:
+def _pool_deviations(
+    plan: Plan, pool: AddressPool, encapsulation: tuple[str, str]
+) -> list[tuple[Layer, str, str, str]]:
     """Return (layer, expected, observed, cause) for each incorrect setting of a remote CIDR's pool."""
     deviations = []
     if not pool.disabled:
@@ -282,11 +289,13 @@ def _pool_deviations(pool: AddressPool, encapsulation: tuple[str, str]) -> list[
     if pool.nat_outgoing:
         cause = "traffic from the CIDR can be masqueraded to a node IP"
         deviations.append((Layer.POLICY, "natOutgoing: false", "natOutgoing: true", cause))
-    if (pool.encapsulation, pool.encapsulation_mode) != encapsulation:
+    kind, mode = encapsulation
+    as_remote = replace(pool, encapsulation_mode=mode)
+    if pool.encapsulation != kind or effective_mode(plan, pool) != effective_mode(plan, as_remote):
         deviations.append(
             (
                 Layer.ENCAPSULATION,
-                "{} {}, as in the remote cluster".format(*encapsulation),
+                f"{kind} {mode}, as in the remote cluster",
                 f"{pool.encapsulation} {pool.encapsulation_mode}",
                 "the remote cluster or the underlay drops packets with this encapsulation",
             )

@@ -18,7 +18,7 @@ from meshproof.analysis.routing.expected import (
     remote_filter,
 )
 from meshproof.analysis.underlay.vpc import cloud_gaps, describe_route, longest_prefix_matches, route_tables
-from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
+from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers, overlaps
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
@@ -299,10 +299,10 @@ def _local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwardi
 
 @requirement("NET-ROUTE-016")
 def test_only_planned_prefixes_are_exchanged(
-    plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing
+    plan: Plan, inventory: Inventory, addressing: Addressing, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
     """Verify that BGP carries only planned pod and service prefixes, each from its own AS (NET-ROUTE-016)."""
-    prefixes = _PlannedPrefixes(plan, inventory, addressing)
+    prefixes = _PlannedPrefixes(plan, inventory, addressing, configuration)
     as_numbers = {region.name: region.as_number for region in plan.regions}
     names = {node.internal_ip: NodeRef(node.region, node.name) for node in inventory.registered_nodes}
     redistributed = _kernel_imports(routing)
@@ -317,6 +317,7 @@ def test_only_planned_prefixes_are_exchanged(
             deviations += product(holders, [(route.prefix, f"from AS {origin}", reason)])
             if route.learned_from:
                 sources[route.prefix].add(route.learned_from)
+    may_be_configured = any(prefixes.is_external(prefix) for _, (prefix, _, _) in deviations)
     return conclude(
         expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
         examined=sum(len(holders) for _, holders in learned),
@@ -340,7 +341,9 @@ def test_only_planned_prefixes_are_exchanged(
             for prefix, origin, reason in sorted(details)
         ],
         gaps=missing_node_gaps(inventory.nodes, reporting_nodes(routing.routes), "the RIB", routing.gaps),
-        reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
+        reference_gaps=gap_findings(
+            [*inventory.gaps, *addressing.gaps, *(configuration.gaps if may_be_configured else ())]
+        ),
     )
 
 
@@ -726,8 +729,11 @@ class _Fib:
 class _PlannedPrefixes:
     """Validates BGP prefixes and their origin AS against the plan and the IPAM state."""
 
-    def __init__(self, plan: Plan, inventory: Inventory, addressing: Addressing) -> None:
+    def __init__(
+        self, plan: Plan, inventory: Inventory, addressing: Addressing, configuration: MeshConfiguration
+    ) -> None:
         self._plan = plan
+        self._external = {each.region: each.advertised_external_cidrs for each in configuration.identities}
         self._as_numbers = {region.name: region.as_number for region in plan.regions}
         self._owned = PrefixTable((block.cidr, block) for block in addressing.blocks if block.node is not None)
         self._nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
@@ -743,9 +749,17 @@ class _PlannedPrefixes:
         expected = {self._as_numbers.get(region) for region in owners}
         return None if origin in expected or None in expected else f"belongs to {format_list(sorted(owners))}"
 
+    def is_external(self, prefix: IPv4Network) -> bool:
+        """Return whether a route to the prefix would attract no traffic of pods, ClusterIPs or nodes."""
+        regions = self._plan.regions
+        return not any(overlaps((*each.pod_cidrs, each.service_cidr, *each.node_cidrs), prefix) for each in regions)
+
     def _may_advertise(self, region: RegionPlan, route: RibRoute) -> bool:
-        """Return whether the prefix is the region's service CIDR, a pod aggregate or a valid host route."""
+        """Return whether the prefix is a Service range of the region, a pod aggregate or a valid host route."""
         prefix, is_host = route.prefix, route.prefix.prefixlen == ADDRESS_BITS
+        if self.is_external(prefix):
+            configured = self._external.get(region.name, ())
+            return covers(configured, prefix) if is_host else prefix in configured
         if prefix.subnet_of(region.service_cidr):
             return self._plan.services_routed and (is_host or prefix == region.service_cidr)
         if not covers(region.pod_cidrs, prefix):

@@ -315,7 +315,7 @@ requirements:
         Also reads the IP pools that overlap a planned pod or service CIDR, including disabled pools.
       met: >-
         In every region, the check is off on all instances, all these pools always encapsulate, or the VPC allocates the
-        pod addresses.
+        pod addresses. `CrossSubnet` always encapsulates to a region that has other node subnets.
       violated: >-
         An instance has the check on, and a pool of its cluster sends unencapsulated packets that the VPC would drop.
       inconclusive: A region's instances, the state of the check or the IP pools could not be read.

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, collapse_addresses
 
 from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, not_tested, requirement
-from meshproof.analysis.routing.expected import natively_routed_cidrs
+from meshproof.analysis.routing.expected import effective_mode, natively_routed_cidrs
 from meshproof.analysis.underlay.nodes import PeeringLoss, PeeringPhase
 from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
 from meshproof.analysis.underlay.vpc import (
@@ -308,7 +308,7 @@ def test_source_dest_check_permits_pod_traffic(
         ]
         if checked and not pools:
             gaps.append(Finding(ClusterRef(region.name), "its pools to be observed", "nothing was observed"))
-        unencapsulated = [pool for pool in pools if not _always_encapsulates(pool)]
+        unencapsulated = [pool for pool in pools if not _always_encapsulates(plan, pool)]
         # Addresses that the VPC assigned to the instance's interfaces pass the check.
         if checked and unencapsulated and not (plan.vpc_routes_pods and region.allocates_per_pod):
             names = format_list(instance.node or str(instance.address) for instance in checked)
@@ -330,8 +330,8 @@ def test_source_dest_check_permits_pod_traffic(
     )
 
 
-def _always_encapsulates(pool: AddressPool) -> bool:
-    return pool.encapsulation != UNENCAPSULATED and pool.encapsulation_mode == ALWAYS
+def _always_encapsulates(plan: Plan, pool: AddressPool) -> bool:
+    return pool.encapsulation != UNENCAPSULATED and effective_mode(plan, pool) == ALWAYS
 
 
 def _describe_mode(pool: AddressPool) -> str:

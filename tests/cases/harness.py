@@ -18,6 +18,11 @@ def read_case(path):
     return yaml.load(path.read_text(), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
 
 
+def twins(case):
+    """The patches of a case's `twin` and `variants`, by name."""
+    return ({"twin": case["twin"]} if "twin" in case else {}) | case.get("variants", {})
+
+
 def plan_of(text):
     """The plan of an environment file with this content."""
     with tempfile.TemporaryDirectory() as folder:

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
 
 from meshproof.model.cidr import PrefixTable, covers, overlaps, parse_ipv4
-from meshproof.model.facts import Addressing, FibRoute, Inventory, Node, RibRoute
+from meshproof.model.facts import Addressing, AddressPool, FibRoute, Inventory, Node, RibRoute
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
 
 TUNNEL_ADDRESS_ANNOTATIONS = (
@@ -140,3 +140,15 @@ def planned_nodes(plan: Plan, inventory: Inventory) -> list[Node]:
 def prefix_table(routes: Iterable[FibRoute]) -> PrefixTable[FibRoute]:
     """Index a node's FIB. The default route is omitted because it leads out of the mesh."""
     return PrefixTable((route.prefix, route) for route in routes if route.prefix.prefixlen)
+
+
+def effective_mode(plan: Plan, pool: AddressPool) -> str:
+    """Return the `encapsulation_mode` that describes how a cluster sends packets to the addresses of one of its pools.
+
+    CrossSubnet omits the tunnel only if the next hop is in the sender's subnet. It therefore acts as Always if the
+    addresses belong to regions that have no node subnet in common with the pool's.
+    """
+    owners = [each for each in plan.regions if overlaps((*each.pod_cidrs, each.service_cidr), pool.cidr)]
+    local = plan.region(pool.region).node_cidrs
+    is_remote = bool(owners) and not any(overlaps(local, *each.node_cidrs) for each in owners)
+    return "always" if pool.encapsulation_mode == "cross-subnet" and is_remote else pool.encapsulation_mode

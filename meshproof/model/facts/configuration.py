@@ -16,6 +16,7 @@ class MeshIdentity:
         full_node_mesh: Calico's `nodeToNodeMeshEnabled`; None without BGP.
         advertised_service_cidrs: Calico's `serviceClusterIPs`.
         accepted_tunnel_sources: external CIDRs from which tunnel packets are accepted (`externalNodesList`).
+        advertised_external_cidrs: Calico's `serviceLoadBalancerIPs` and `serviceExternalIPs`.
     """
 
     region: str
@@ -25,6 +26,7 @@ class MeshIdentity:
     full_node_mesh: bool | None = None
     advertised_service_cidrs: tuple[IPv4Network, ...] = ()
     accepted_tunnel_sources: tuple[IPv4Network, ...] = ()
+    advertised_external_cidrs: tuple[IPv4Network, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -57,14 +57,18 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
     sources = override.split(",") if override else felix.get("externalNodesList") or []
     if override and override.lower() == "none":  # Felix's notation for an empty value
         sources = []
-    services = [entry["cidr"] for entry in bgp.get("serviceClusterIPs") or ()]
     return MeshIdentity(
         region=region,
         as_number=parse_asn(bgp.get("asNumber")) or DEFAULT_AS,
         full_node_mesh=bgp.get("nodeToNodeMeshEnabled", True),
-        advertised_service_cidrs=_parse_cidrs(services),
+        advertised_service_cidrs=_advertised(bgp, "serviceClusterIPs"),
         accepted_tunnel_sources=_parse_cidrs(sources),
+        advertised_external_cidrs=_advertised(bgp, "serviceLoadBalancerIPs", "serviceExternalIPs"),
     )
+
+
+def _advertised(bgp: KubeObject, *fields: str) -> tuple[IPv4Network, ...]:
+    return _parse_cidrs([entry.get("cidr", "") for field in fields for entry in bgp.get(field) or ()])
 
 
 def read_override(region: str, node: KubeObject) -> NodeOverride | None:

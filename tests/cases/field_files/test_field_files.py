@@ -42,7 +42,7 @@ from meshproof.probes.observers.tls.certificates import describe_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets
 from meshproof.probes.runtime.clusters import Clusters
 from tests.cases.field_files.fake_cluster import FakeCluster, merged
-from tests.cases.harness import judge, plan_of, read_case
+from tests.cases.harness import judge, plan_of, read_case, twins
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 HERE = Path(__file__).parent
@@ -181,8 +181,8 @@ def cases():
         overrides = read_case(path)
         case = merged(BASE, overrides)
         yield pytest.param(case, id=path.stem)
-        if "twin" in overrides:
-            yield pytest.param(merged({**case, "right": {}}, overrides["twin"]), id=f"{path.stem}-twin")
+        for name, patch in twins(overrides).items():
+            yield pytest.param(merged({**case, "right": {}}, patch), id=f"{path.stem}-{name}")
 
 
 @pytest.mark.parametrize("case", list(cases()))

@@ -18,7 +18,7 @@ from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime.clusters import Clusters
 from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
-from tests.cases.harness import judge, read_case
+from tests.cases.harness import judge, read_case, twins
 from tests.cases.isolation.recorded_api import RecordedApi
 from tests.topologies import vary
 
@@ -38,7 +38,7 @@ def cases():
         own = read_case(path)
         case = patched(read_case(HERE / own["extends"]) if "extends" in own else {}, own)
         yield pytest.param(case, id=path.stem)
-        for name, patch in (({"twin": own["twin"]} if "twin" in own else {}) | own.get("variants", {})).items():
+        for name, patch in twins(own).items():
             yield pytest.param(patched({**case, "right": {}}, patch), id=f"{path.stem}-{name}")
 
 

@@ -3,17 +3,18 @@
 import re
 from dataclasses import replace
 from fnmatch import fnmatch
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 import pytest
 
 from meshproof.model.cidr import covers
 from meshproof.probes.observers.calico.addressing import read_blocks, read_pool
+from meshproof.probes.observers.calico.configuration import read_identity
 from meshproof.suites.routing.test_routes import test_nodes_have_routes_to_all_remote_blocks
 from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
-from tests.cases.harness import read_case
+from tests.cases.harness import read_case, twins
 from tests.kernel_routes import read_routes
 
 
@@ -51,18 +52,33 @@ def patched_mesh(case):
         replace(each, ip=IPv4Address(addresses[key])) if (key := f"{each.region}/{each.name}") in addresses else each
         for each in mesh.inventory.pods
     ]
-    mesh.addressing = replace(mesh.addressing, pools=tuple(pools), blocks=tuple(blocks))
+    by_name = {(each.region, each.name): each for each in pools}  # a case's pool replaces the recorded one
+    mesh.addressing = replace(mesh.addressing, pools=tuple(by_name.values()), blocks=tuple(blocks))
     mesh.forwarding = replace(mesh.forwarding, routes=tuple(fib))
     mesh.inventory = replace(mesh.inventory, pods=tuple(pods))
+    if "advertised" in case:
+        advertise(mesh, IPv4Network(case["advertised"]), case["BGPConfiguration"])
     return mesh
+
+
+def advertise(mesh, prefix, settings):
+    """Give the first region these BGP settings, and let it advertise the prefix like its service CIDR."""
+    first, *others = mesh.configuration.identities
+    [services] = first.advertised_service_cidrs
+    bgp = {"asNumber": first.as_number, "nodeToNodeMeshEnabled": False, "serviceClusterIPs": [{"cidr": str(services)}]}
+    felix = {"externalNodesList": list(map(str, first.accepted_tunnel_sources))}
+    first = read_identity(first.region, bgp | settings, felix, {})
+    mesh.configuration = replace(mesh.configuration, identities=(first, *others))
+    paths = [replace(each, prefix=prefix) for each in mesh.routing.routes if each.prefix == services]
+    mesh.routing = replace(mesh.routing, routes=(*mesh.routing.routes, *paths))
 
 
 def cases():
     for path in sorted(Path(__file__).parent.glob("*.yaml")):
         case = read_case(path)
         yield pytest.param(case, id=path.stem)
-        if "twin" in case:
-            yield pytest.param(merged({**case, "right": {}}, case["twin"]), id=f"{path.stem}-twin")
+        for name, patch in twins(case).items():
+            yield pytest.param(merged({**case, "right": {}}, patch), id=f"{path.stem}-{name}")
 
 
 @pytest.mark.parametrize("case", list(cases()))

@@ -115,7 +115,7 @@ CALICO_ONLY: Judges = {
         w.plan, w.inventory, w.configuration, w.forwarding
     ),
     "NET-ROUTE-016": lambda w: test_routes.test_only_planned_prefixes_are_exchanged(
-        w.plan, w.inventory, w.addressing, w.routing
+        w.plan, w.inventory, w.addressing, w.configuration, w.routing
     ),
     "NET-ROUTE-018": lambda w: test_routes.test_best_paths_are_direct(w.plan, w.inventory, w.addressing, w.routing),
     "MESH-CP-015": lambda w: test_all_sessions_are_established(w.plan, w.inventory, w.configuration, w.routing),
