@@ -22,7 +22,8 @@ requirements:
         zone is forwarded, such as that of `kube-system`.
       inconclusive: >-
         A configuration, a namespace, an import or a `rewrite` rule could not be evaluated, two regions have the same
-        zone, a resolver outside the cluster resolves the zone, or a plugin such as `grpc` takes the place of `forward`.
+        zone, a resolver outside the cluster resolves the zone, or `rewrite` or a plugin such as `grpc` takes the place
+        of `forward`.
     remedy: >-
       Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, add a
       server block with `forward` for each remote zone to the Corefile (with kube-dns, an entry to `stubDomains`), and

@@ -36,6 +36,7 @@ from meshproof.analysis.dns.zones import (
     zone_of,
     zone_ref,
 )
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import Corefile
 from meshproof.analysis.reachability.localization import check_samples
 from meshproof.model.facts import (
@@ -111,6 +112,11 @@ def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: Query
         return "no server block in the part of the configuration that was evaluated"
     if source := unmodeled_source(match):
         return f"resolving remote zones with the {source.name} plugin ({source.position}) is not supported"
+    member = trace_from_pod(dns, region, f"pod.{database_of(plan).service}.{zone}")[-1]
+    if member.authority and member.name != member.query:
+        return (
+            f"names are rewritten for the {member.authority.name} plugin ({member.authority.position}); see NET-DNS-006"
+        )
     if match.forward and domain_owner(plan, zone) and _resolves(dns, region, owner):
         return _describe_resolver(match.forward)
     return ""
