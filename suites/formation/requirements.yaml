@@ -82,7 +82,8 @@ requirements:
         own region, verifying the certificate against the planned CA.
       met: >-
         The desired and the Ready pods both equal the region's planned replicas, and every request returns 200. A failed
-        first attempt is a remark.
+        first attempt is a remark. So is a setting that can keep CockroachDB from recovering: an ephemeral store,
+        `OrderedReady` with a readiness probe that needs quorum, or a liveness probe that is strict or needs quorum.
       violated: >-
         A region has another number of pods, a pod is not Ready, or a request and its repetition return another status,
         fail TLS verification or get no response.

@@ -6,6 +6,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from itertools import combinations
 from math import ceil
+from urllib.parse import parse_qs, urlsplit
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import (
@@ -76,13 +77,38 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
             for each in database.health
             if each.first and each.status == HTTPStatus.OK
         ]
-        + [
-            f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
-            "restarts nodes that are merely overloaded, as after a failover: remove it, or make it lenient"
-            for each in workloads.stateful_sets
-            if database_of(plan).engine == COCKROACHDB and (each.liveness_timeout or LENIENT_S) < LENIENT_S
-        ],
+        + (list(_recovery_remarks(workloads)) if database_of(plan).engine == COCKROACHDB else []),
     )
+
+
+def _recovery_remarks(workloads: Workloads) -> Iterator[str]:
+    """Describe the settings with which CockroachDB runs now, but may not recover from an outage."""
+    for each in workloads.stateful_sets:
+        if (each.liveness_timeout or LENIENT_S) < LENIENT_S:
+            yield (
+                f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
+                "restarts nodes that are merely overloaded, as after a failover: remove it, or make it lenient"
+            )
+        if _needs_quorum(each.liveness_path):
+            yield (
+                f"{each.region}: the liveness probe of {each.name} requests {each.liveness_path}, so it restarts the "
+                "surviving nodes while quorum is lost: remove it, or request /health"
+            )
+        if each.pod_management == "OrderedReady" and each.replicas > 1 and _needs_quorum(each.readiness_path):
+            yield (
+                f"{each.region}: {each.name} has podManagementPolicy OrderedReady, so after a loss of quorum its first "
+                "pod may wait for pods that are not created until it is Ready: recreate the StatefulSet with Parallel"
+            )
+    for region, pods in grouped((pod.region, pod.name) for pod in workloads.pods if pod.ephemeral_store).items():
+        yield (
+            f"{region}: a store of {format_list(pods)} is lost with the pod, so recreating several pods can lose data: "
+            "put it on a persistent volume"
+        )
+
+
+def _needs_quorum(path: str) -> bool:
+    """With the parameter `ready`, the health endpoint fails on a node that cannot reach a majority."""
+    return parse_qs(urlsplit(path).query).get("ready", [""])[0].lower() in ("1", "t", "true")
 
 
 def _readiness_finding(

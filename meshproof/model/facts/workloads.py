@@ -18,6 +18,8 @@ class StatefulSet:
         grace: `terminationGracePeriodSeconds`.
         variables: literal environment variables in the join list and cluster name. Others may be secret.
         liveness_timeout: `timeoutSeconds` of the database container's liveness probe; None without one.
+        liveness_path: the URL path of that probe; "" unless it is an HTTP probe. `readiness_path` is alike.
+        pod_management: `podManagementPolicy`; "" if it was not recorded.
     """
 
     region: str
@@ -31,6 +33,9 @@ class StatefulSet:
     grace: float
     variables: tuple[tuple[str, str], ...] = ()
     liveness_timeout: float | None = None
+    liveness_path: str = ""
+    readiness_path: str = ""
+    pod_management: str = ""
 
 
 @dataclass(frozen=True)
@@ -45,6 +50,7 @@ class DatabasePod:
         memory: the pod's request in bytes, if any.
         command: as in `StatefulSet`, and so is `variables`.
         terminating: it has been deleted. It may still be Ready.
+        ephemeral_store: a store of `cockroach start` is known to be lost when the pod is deleted.
     """
 
     region: str
@@ -62,6 +68,7 @@ class DatabasePod:
     command: tuple[str, ...] = ()
     variables: tuple[tuple[str, str], ...] = ()
     terminating: bool = False
+    ephemeral_store: bool = False
 
 
 @dataclass(frozen=True)

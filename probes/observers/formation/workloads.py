@@ -14,6 +14,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     command_of,
     database_container,
+    has_ephemeral_store,
     list_database_pods,
     select_database_pods,
     service_selects,
@@ -90,7 +91,14 @@ def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> S
         grace=float(template.get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)),
         liveness_timeout=container["livenessProbe"].get("timeoutSeconds", 1) if "livenessProbe" in container else None,
         variables=join_variables(command, _literal_environment(container, metadata["namespace"])),
+        liveness_path=_http_path(container.get("livenessProbe")),
+        readiness_path=_http_path(container.get("readinessProbe")),
+        pod_management=spec.get("podManagementPolicy") or "OrderedReady",
     )
+
+
+def _http_path(probe: KubeObject | None) -> str:
+    return str(((probe or {}).get("httpGet") or {}).get("path", ""))
 
 
 def _literal_environment(container: KubeObject, namespace: str) -> dict[str, str]:
@@ -145,6 +153,7 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
         phase=status.get("phase") or "",
         ready=is_ready(pod),
         terminating=bool(metadata.get("deletionTimestamp")),
+        ephemeral_store=has_ephemeral_store(pod, database),
         restarts=state.get("restartCount", 0),
         image=container["image"],
         started=running.get("startedAt") or "",

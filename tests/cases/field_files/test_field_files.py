@@ -41,6 +41,7 @@ from meshproof.probes.observers.formation.workloads import observe_database_work
 from meshproof.probes.observers.tls.certificates import describe_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.suites.formation.test_pods import test_all_pods_are_ready_and_healthy as check_pods
 from tests.cases.field_files.fake_cluster import FakeCluster, merged
 from tests.cases.harness import judge, plan_of, read_case, twins
 from tests.unit.probes.certificate_authority import CertificateAuthority
@@ -110,6 +111,13 @@ def database(case, requirement):
     return judge(requirement, plan, facts)
 
 
+def remarks(case, text):
+    """Whether a remark of DB-FORM-004 contains the text."""
+    plan, mesh, clusters = fake_mesh(case)
+    verdict = check_pods(plan, observe_database_workloads(mesh, None), self_report(clusters))
+    return "present" if any(text in each for each in verdict.warnings) else "absent", "; ".join(verdict.warnings)
+
+
 def self_report(clusters):
     """Build the database's node list from the values in the case."""
     nodes = tuple(
@@ -173,7 +181,7 @@ def dns_answers(plan, clusters, by_region):
             yield read_dns_response(pod, query, {**answer, "seconds": 0.01, "detail": ""})
 
 
-KINDS = {kind.__name__: kind for kind in (policy, corefile, database, dns)}
+KINDS = {kind.__name__: kind for kind in (policy, corefile, database, remarks, dns)}
 
 
 def cases():

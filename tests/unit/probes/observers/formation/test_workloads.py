@@ -122,6 +122,7 @@ def test_reads_stateful_set(cluster):
             command=("/bin/bash", "-ecx", "exec start"),
             service="cockroachdb",
             grace=30.0,
+            pod_management="OrderedReady",
         ),
     )
 
