@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from meshproof.analysis.policy.lint.findings import LintFinding, LintLevel
+from meshproof.analysis.policy.lint.findings import CHECKS, LintFinding, LintLevel
 from meshproof.analysis.policy.lint.manifests import (
     InventoryError,
     PodInventory,
@@ -17,6 +17,7 @@ from meshproof.analysis.policy.lint.manifests import (
 )
 from meshproof.analysis.policy.lint.report import COLOURED, PLAIN, as_json, as_sarif, as_text
 from meshproof.analysis.policy.lint.run import lint
+from meshproof.model.suggestions import did_you_mean
 
 CLEAN, FINDINGS, USAGE = range(3)
 _STANDARD_INPUT = "-"
@@ -38,19 +39,32 @@ def policy(context: click.Context) -> None:
     type=click.Path(allow_dash=True),
     help="Output of `kubectl get pods,namespaces,serviceaccounts -A -o json`, to find selectors that match nothing.",
 )
-def lint_files(files: tuple[str, ...], output: str, endpoints: str | None) -> int:
+@click.option(
+    "--fail-on",
+    type=click.Choice([level.value for level in LintLevel]),
+    default=LintLevel.WARNING.value,
+    show_default=True,
+    help="The lowest severity that causes exit code 1.",
+)
+@click.option("--ignore", multiple=True, metavar="RULE", help="Omit the findings of a rule. Can be repeated.")
+def lint_files(
+    files: tuple[str, ...], output: str, endpoints: str | None, fail_on: str, ignore: tuple[str, ...]
+) -> int:
     """Find mistakes in Kubernetes, Calico and Cilium network policies.
 
     Reports unknown fields, invalid objects, rules that never match, and what the policies allow. FILES are YAML or
-    JSON files, directories, or - for standard input. Exit code: 0 clean, 1 errors or warnings, 2 usage error.
+    JSON files, directories, or - for standard input. Exit code: 0 clean, 1 findings (see --fail-on), 2 usage error.
     """
-    linted = lint(_manifests(files), _inventory(endpoints) if endpoints else None)
+    if unknown := [rule for rule in ignore if rule not in CHECKS]:
+        hint = did_you_mean(unknown[0], CHECKS) or f"; the rules are {', '.join(sorted(CHECKS))}"
+        raise click.UsageError(f"--ignore: there is no rule {unknown[0]!r}{hint}")
+    linted = lint(_manifests(files), _inventory(endpoints) if endpoints else None).without(ignore)
     if output == "text":
         coloured = sys.stdout.isatty() and not os.environ.get("NO_COLOR")
         click.echo(as_text(linted, COLOURED if coloured else PLAIN), nl=False)
     else:
         click.echo(as_json(linted) if output == "json" else as_sarif(linted))
-    return FINDINGS if linted.count(LintLevel.ERROR) or linted.count(LintLevel.WARNING) else CLEAN
+    return FINDINGS if linted.reaches(LintLevel(fail_on)) else CLEAN
 
 
 def _manifests(files: Sequence[str]) -> Iterator[PolicyManifest | LintFinding]:

@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class LintLevel(str, Enum):
-    """The severity of a finding. Errors and warnings cause exit code 1."""
+    """The severity of a finding, in descending order."""
 
     ERROR = "error"
     WARNING = "warning"

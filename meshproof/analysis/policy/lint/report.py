@@ -64,7 +64,8 @@ def as_text(result: LintResult, palette: Palette = PLAIN) -> str:
             lines += ["", *_format_group(same_cause, palette)]
     if lines:
         lines.append("")
-    return "\n".join([*lines, _summary(result), ""])
+    ignored = f"; {pluralize(result.ignored, 'finding')} ignored" if result.ignored else ""
+    return "\n".join([*lines, _summary(result) + ignored, ""])
 
 
 def as_json(result: LintResult) -> str:
@@ -74,6 +75,7 @@ def as_json(result: LintResult) -> str:
             "findings": list(map(asdict, result.findings)),
             "objects": result.objects,
             "others": result.skipped,
+            "ignored": result.ignored,
             **{f"{level.value}s": result.count(level) for level in LintLevel},
         },
         indent=2,

@@ -3,7 +3,7 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Any
@@ -66,15 +66,27 @@ class LintResult:
     Attributes:
         objects: number of objects checked.
         skipped: number of objects of other kinds, which were skipped.
+        ignored: number of findings that `without` removed.
     """
 
     findings: tuple[LintFinding, ...]
     objects: int
     skipped: int = 0
+    ignored: int = 0
 
     def count(self, level: LintLevel) -> int:
         """Return the number of findings of a severity."""
         return sum(each.level is level for each in self.findings)
+
+    def reaches(self, threshold: LintLevel) -> bool:
+        """Return whether a finding has this severity or a higher one."""
+        levels = list(LintLevel)
+        return any(map(self.count, levels[: levels.index(threshold) + 1]))
+
+    def without(self, checks: Container[str]) -> "LintResult":
+        """Return the result without the findings of these rule ids."""
+        kept = tuple(each for each in self.findings if each.check not in checks)
+        return replace(self, findings=kept, ignored=self.ignored + len(self.findings) - len(kept))
 
 
 def lint(parsed: Iterable[PolicyManifest | LintFinding], inventory: PodInventory | None = None) -> LintResult:

@@ -452,6 +452,25 @@ def test_guide_shows_actual_output(run: Run, monkeypatch: pytest.MonkeyPatch) ->
     assert text in (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.parametrize(
+    ("options", "code", "text"),
+    [
+        ("--fail-on error", 1, "4 errors and 1 warning in 1 object\n"),
+        ("--ignore unsatisfiable-selector", 1, "1 warning in 1 object; 4 findings ignored\n"),
+        ("--ignore unsatisfiable-selector --fail-on error", 0, "effectively denies all"),
+        ("--ignore unsatisfiable-selector --fail-on note", 1, "effectively denies all"),
+        ("--ignore unsatisfiable-selector --ignore denies-everything", 0, "no findings; 5 findings ignored\n"),
+        ("--ignore unsatisfiable-selector --format json", 1, '"ignored": 4'),
+        ("--ignore dns-blockd", 2, "dns-blocked"),
+        ("--ignore x", 2, "the rules are catch-all-in-not-nets, "),
+    ],
+)
+def test_threshold_and_ignored_rules(run: Run, options: str, code: int, text: str) -> None:
+    exit_code, output = run(*options.split(), str(SAMPLE))
+    assert exit_code == code
+    assert text in output
+
+
 def test_every_rule_id_is_documented() -> None:
     page = (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
     assert [check for check in CHECKS if f"`{check}`" not in page] == []
