@@ -16,6 +16,7 @@ from meshproof.analysis.policy.model import FieldIssue, FieldPath
 _PROTOCOLS = ("TCP", "UDP", "SCTP", "ICMP", "ICMPV6", "VRRP", "IGMP", "GRE", "IPIP", "IPV6", "ESP", "AH", "ANY")
 _MAX_PORTS = 40
 _SECTIONS = ("ingress", "ingressDeny", "egress", "egressDeny")
+_REMOVED_LAYER_7 = ("kafka", "l7proto", "l7")
 _NON_PEER_FIELDS = {"toPorts", "icmps", "authentication"}
 
 
@@ -104,6 +105,7 @@ def _check_ports(path: FieldPath, rule: Mapping[str, Any], section: str) -> Iter
             yield FieldIssue((*path, index, "ports"), f"more than {_MAX_PORTS} ports")
         if section.endswith("Deny") and (item or {}).get("rules"):
             yield FieldIssue((*path, index, "rules"), "deny rules do not support L7 rules")
+        yield from _check_layer_7((*path, index, "rules"), (item or {}).get("rules") or {})
         for port_index, port in enumerate(ports):
             port_path = (*path, index, "ports", port_index)
             if port.get("protocol") is not None:
@@ -112,6 +114,12 @@ def _check_ports(path: FieldPath, rule: Mapping[str, Any], section: str) -> Iter
             first, last = str(port.get("port", "")), str(port.get("endPort") or "")
             if first.isdecimal() and last.isdecimal() and int(last) < int(first):
                 yield FieldIssue((*port_path, "endPort"), f"endPort {last} is below port {first}")
+
+
+def _check_layer_7(path: FieldPath, rules: Mapping[str, Any]) -> Iterator[FieldIssue]:
+    for key in (key for key in _REMOVED_LAYER_7 if rules.get(key)):
+        message = f"{key} rules were removed in Cilium 1.20, which has only http and dns rules"
+        yield FieldIssue((*path, key), message, "remove them before you upgrade", "unsupported")
 
 
 def _check_namespace_scope(path: FieldPath, selector: Any) -> Iterator[FieldIssue]:
