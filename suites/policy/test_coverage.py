@@ -10,13 +10,13 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.network_sets import admitted_sets
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.decide import Evaluator, subject_may_select, unmodelled_policies
+from meshproof.analysis.policy.kubernetes import is_in_tier
 from meshproof.analysis.policy.model import (
     TIERED_KINDS,
     Direction,
     DirectionDecision,
     Endpoint,
     EndpointKind,
-    Engine,
     Flow,
     Policy,
     PolicyKind,
@@ -104,7 +104,7 @@ def selected_directions(snapshot: PolicySnapshot, policy: Policy, pod: Endpoint)
     """Return the directions in which a policy selects a pod, regardless of the enforcement mode."""
     if policy.kind in TIERED_KINDS:  # these kinds have no default deny
         spec = policy.specs[0]
-        selected = snapshot.engine is not Engine.CILIUM and subject_may_select(spec, snapshot, pod)
+        selected = is_in_tier(snapshot, policy) and subject_may_select(spec, snapshot, pod)
         rules = ((each, rule) for each in Direction for rule in spec.get(each.value) or ())
         return frozenset(direction for direction, rule in rules if selected and rule.get("action") == "Deny")
     options = replace(snapshot.options_of(pod.cluster), enforcement_mode="default", settings={})

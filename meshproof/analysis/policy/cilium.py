@@ -108,8 +108,8 @@ _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 class CiliumEngine:
     """Evaluates flows under Cilium.
 
-    Host policies (`nodeSelector`) and ClusterNetworkPolicy are not evaluated;
-    `PolicySnapshot.unmodelled` lists the latter.
+    ClusterNetworkPolicy has a tier before all other kinds, and one after them. Host policies (`nodeSelector`) are not
+    evaluated.
     """
 
     def __init__(self, snapshot: PolicySnapshot) -> None:
@@ -117,6 +117,8 @@ class CiliumEngine:
         self._snapshot = snapshot
         specs, self.invalid_policies = parse_cilium_policies(snapshot, identities)
         self.index = SpecIndex(specs, identities)
+        self.cluster_policies = kubernetes.ClusterPolicies(snapshot, identities)
+        self.invalid_policies += self.cluster_policies.invalid_policies
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate egress at the source or ingress at the target."""
@@ -126,8 +128,17 @@ class CiliumEngine:
             return DirectionDecision(True, "not-policed")
         if peer is pod:
             return DirectionDecision(True, "itself")
-        rules = self.index.effective_rules(pod, direction)
         matcher = RuleMatcher(self.index.identities, options.cidrs_match("pods"), options.cidrs_match("nodes"))
+        admin = self.cluster_policies.decide(kubernetes.ADMIN, matcher, flow, direction)
+        decision = admin or self._evaluate_rules(matcher, options, flow, direction)
+        unresolved = self.cluster_policies.unresolved(matcher, flow, direction)
+        return replace(decision, unresolved=unresolved) if unresolved else decision
+
+    def _evaluate_rules(
+        self, matcher: RuleMatcher, options: EngineOptions, flow: Flow, direction: Direction
+    ) -> DirectionDecision:
+        """Evaluate a flow that the Admin tier does not decide."""
+        rules = self.index.effective_rules(flow.subject(direction), direction)
         if rule := matcher.first_match(rules.deny_rules, flow, direction):
             return DirectionDecision(False, rule.path)
         decision = self._evaluate_allow(rules, matcher, options, flow, direction)
@@ -148,9 +159,14 @@ class CiliumEngine:
             and options.allow_localhost != "policy"
         ):
             return DirectionDecision(True, "localhost")
+        rule = matcher.first_match(rules.allow_rules, flow, direction)
+        if not (rule or rules.isolated_by) and (
+            baseline := self.cluster_policies.decide(kubernetes.BASELINE, matcher, flow, direction)
+        ):
+            return baseline
         if not rules.isolated_by and options.enforcement_mode != "always":
             return DirectionDecision(True, "default-allow")
-        if rule := matcher.first_match(rules.allow_rules, flow, direction):
+        if rule:
             return DirectionDecision(True, rule.path, layer_7=rule.layer_7)
         return DirectionDecision(False, "default-deny", isolated_by=rules.isolated_by)
 

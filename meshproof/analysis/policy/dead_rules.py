@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import partial
 
 from meshproof.analysis.policy.additive import AdditiveRule, ParsedSpec, PortMatch, RulePeers
-from meshproof.analysis.policy.cilium import parse_cilium_policies
+from meshproof.analysis.policy.cilium import CiliumEngine
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities, PodIndex
 from meshproof.analysis.policy.kubernetes import ADMIN, KubernetesEngine
 from meshproof.analysis.policy.model import DeadRule, Engine, PolicySnapshot, Protocol
@@ -41,13 +41,9 @@ class _DeadRuleFinder:
         self._clusters_with_pods = {endpoint.cluster for endpoint in snapshot.endpoints}
         by_identity = snapshot.engine is Engine.CILIUM and snapshot.options.meshed
         self._snapshot, self._managed = snapshot, ipv4_set(snapshot.options.pod_cidrs if by_identity else ())
-        self._tiered: list[ParsedSpec] = []
-        if snapshot.engine is Engine.KUBERNETES:
-            engine = KubernetesEngine(snapshot)
-            self._tiered = engine.cluster_policies.specs
-            self._specs, self._invalid = engine.index.specs, engine.invalid_policies
-        else:
-            self._specs, self._invalid = parse_cilium_policies(snapshot, identities)
+        engine = KubernetesEngine(snapshot) if snapshot.engine is Engine.KUBERNETES else CiliumEngine(snapshot)
+        self._tiered = engine.cluster_policies.specs
+        self._specs, self._invalid = engine.index.specs, engine.invalid_policies
         self._deny_rules: dict[tuple[str, Selector], list[AdditiveRule]] = {}
         for spec in self._specs:
             for rule in (rule for rule in spec.rules if rule.deny):

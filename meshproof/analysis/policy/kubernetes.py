@@ -7,10 +7,10 @@ A pod is non-isolated in a direction until a policy selects it; then only the un
 match pods in the local cluster only; remote pods match by ipBlock.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import combinations
-from typing import Any
+from typing import Any, TypeAlias
 
 from meshproof.analysis.policy.additive import (
     PORT_PROTOCOLS,
@@ -31,6 +31,8 @@ from meshproof.analysis.policy.model import (
     DirectionDecision,
     Endpoint,
     EndpointKind,
+    Engine,
+    EngineOptions,
     Flow,
     Policy,
     PolicyKind,
@@ -52,6 +54,9 @@ MAX_PRIORITY = 1000
 _PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 _RUN_TIME_PEERS = ("nodes", "domainNames")
 _KNOWN_PEERS = {"namespaces", "pods", "networks", *_RUN_TIME_PEERS}
+
+_PeerScope: TypeAlias = Callable[[Mapping[str, Any]], Selector]
+"""Returns the cluster requirement that applies to a peer of a rule."""
 
 
 def to_cluster_spec(policy: Policy) -> Mapping[str, Any]:
@@ -88,21 +93,34 @@ def _convert_port(port: Mapping[str, Any]) -> Mapping[str, Any]:
     return {protocol.lower(): {"destinationPort": destination}}
 
 
+def is_in_tier(snapshot: PolicySnapshot, policy: Policy) -> bool:
+    """Return whether a policy is evaluated in the Admin or Baseline tier."""
+    if snapshot.engine is not Engine.CILIUM:
+        return policy.kind in TIERED_KINDS
+    unmodelled = {(each.cluster, each.name) for each in snapshot.unmodelled if each.kind == "ClusterNetworkPolicy"}
+    return policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY and (policy.cluster, policy.name) not in unmodelled
+
+
 class ClusterPolicies:
     """The policies of the Admin and Baseline tiers. `specs` has them in evaluation order."""
 
-    def __init__(self, snapshot: PolicySnapshot, identities: Identities, matcher: RuleMatcher) -> None:
-        self._identities, self._matcher = identities, matcher
+    def __init__(self, snapshot: PolicySnapshot, identities: Identities) -> None:
+        self._identities = identities
+        is_cilium = snapshot.engine is Engine.CILIUM
+
+        def parse(policy: Policy) -> tuple[ParsedSpec]:
+            options = snapshot.options_of(policy.cluster) if is_cilium else None
+            return (parse_cluster_policy(policy, identities.cluster_name(policy.cluster), cilium=options),)
+
         specs, self.invalid_policies = parse_specs(
-            (each for each in snapshot.policies if each.kind in TIERED_KINDS),
-            lambda policy: (parse_cluster_policy(policy, identities.cluster_name(policy.cluster)),),
+            (each for each in snapshot.policies if is_in_tier(snapshot, each)), parse
         )
         self.specs = sorted(specs, key=lambda spec: (spec.tier != ADMIN, spec.priority))
         self.ties = list(_find_ties(self.specs))
 
-    def decide(self, tier: str, flow: Flow, direction: Direction) -> DirectionDecision | None:
+    def decide(self, tier: str, matcher: RuleMatcher, flow: Flow, direction: Direction) -> DirectionDecision | None:
         """Return the decision of a tier; None on Pass or without a match."""
-        rule = self._matcher.first_match(self.rules(tier, flow.subject(direction), direction), flow, direction)
+        rule = matcher.first_match(self.rules(tier, flow.subject(direction), direction), flow, direction)
         return None if rule is None or rule.passes else DirectionDecision(not rule.deny, rule.path)
 
     def rules(self, tier: str, pod: Endpoint, direction: Direction) -> Iterator[AdditiveRule]:
@@ -111,11 +129,11 @@ class ClusterPolicies:
             if spec.tier == tier and self._selects(spec, pod):
                 yield from (rule for rule in spec.rules if rule.direction is direction)
 
-    def unresolved(self, flow: Flow, direction: Direction) -> str:
+    def unresolved(self, matcher: RuleMatcher, flow: Flow, direction: Direction) -> str:
         """Name a tie, or a rule with `nodes` or `domainNames`, that may change the decision; "" if there is none."""
         pod = flow.subject(direction)
         rules = (rule for tier in (ADMIN, BASELINE) for rule in self.rules(tier, pod, direction))
-        rule = self._matcher.first_unresolved(rules, flow, direction)
+        rule = matcher.first_unresolved(rules, flow, direction)
         return rule.path if rule else next(self.describe_ties(pod, direction), "")
 
     def describe_ties(self, pod: Endpoint, direction: Direction) -> Iterator[str]:
@@ -141,11 +159,24 @@ def _find_ties(specs: Sequence[ParsedSpec]) -> Iterator[tuple[ParsedSpec, Parsed
                 yield first, second, direction
 
 
-def parse_cluster_policy(policy: Policy, cluster: str) -> ParsedSpec:
-    """Parse a policy of one of the `TIERED_KINDS`. Raises KeyError or ValueError if it is invalid."""
+def parse_cluster_policy(policy: Policy, cluster: str, *, cilium: EngineOptions | None = None) -> ParsedSpec:
+    """Parse a policy of one of the `TIERED_KINDS`. Raises KeyError or ValueError if it is invalid.
+
+    With the options of a cluster that runs Cilium, peers can be in other clusters (pkg/k8s/cluster_network_policy.go
+    of Cilium 1.20): `namespaces` always, and `pods` if it names a cluster or the local one is not the default.
+    """
     spec, local = to_cluster_spec(policy), (equals(CLUSTER, cluster),)
+
+    def scope(peer: Mapping[str, Any]) -> Selector:
+        if cilium is None:
+            return local
+        pods = peer.get("pods")
+        if pods is None or any(each.key == CLUSTER for each in parse_label_selector(pods.get("podSelector"))):
+            return ()
+        return local if cilium.default_local_cluster else ()
+
     rules = tuple(
-        _tiered_rule(rule, f"{policy.path}/{direction.value}/{index}", direction, local)
+        _tiered_rule(rule, f"{policy.path}/{direction.value}/{index}", direction, scope)
         for direction in Direction
         for index, rule in enumerate(spec.get(direction.value) or ())
     )
@@ -153,7 +184,7 @@ def parse_cluster_policy(policy: Policy, cluster: str) -> ParsedSpec:
     return ParsedSpec(policy, policy.path, subject, rules, frozenset(), *precedence(spec))
 
 
-def _tiered_rule(fields: Mapping[str, Any], path: str, direction: Direction, scope: Selector) -> AdditiveRule:
+def _tiered_rule(fields: Mapping[str, Any], path: str, direction: Direction, scope: _PeerScope) -> AdditiveRule:
     action, items = fields["action"], fields.get(_PEER_FIELDS[direction]) or ()
     if action not in ("Accept", "Deny", "Pass"):
         raise ValueError(f"unknown action {action!r}")
@@ -166,9 +197,11 @@ def _tiered_rule(fields: Mapping[str, Any], path: str, direction: Direction, sco
     )
 
 
-def _tiered_peers(items: Sequence[Mapping[str, Any]], scope: Selector) -> RulePeers:
+def _tiered_peers(items: Sequence[Mapping[str, Any]], scope: _PeerScope) -> RulePeers:
     return RulePeers(
-        selectors=tuple(parse_pod_selection(item, scope) for item in items if "namespaces" in item or "pods" in item),
+        selectors=tuple(
+            parse_pod_selection(item, scope(item)) for item in items if "namespaces" in item or "pods" in item
+        ),
         blocks=tuple(IpBlock(parse_cidr(each)) for item in items for each in item.get("networks") or ()),
         unresolved=", ".join(field for field in _RUN_TIME_PEERS if any(field in item for item in items)),
         domains=tuple(name for item in items for name in item.get("domainNames") or ()),
@@ -204,7 +237,7 @@ class KubernetesEngine:
         )
         self.index = SpecIndex(specs, identities)
         self._matcher = RuleMatcher(identities, cidrs_match_pods=True, cidrs_match_nodes=True)
-        self.cluster_policies = ClusterPolicies(snapshot, identities, self._matcher)
+        self.cluster_policies = ClusterPolicies(snapshot, identities)
         self.invalid_policies += self.cluster_policies.invalid_policies
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
@@ -216,17 +249,19 @@ class KubernetesEngine:
             return DirectionDecision(True, "itself")
         if direction is Direction.INGRESS and peer.kind is not EndpointKind.POD and same_node(pod, peer):
             return DirectionDecision(True, "node-to-local-pod")
-        decision, unresolved = self._evaluate_tiers(flow, direction), self.cluster_policies.unresolved(flow, direction)
+        decision = self._evaluate_tiers(flow, direction)
+        unresolved = self.cluster_policies.unresolved(self._matcher, flow, direction)
         return replace(decision, unresolved=unresolved) if unresolved else decision
 
     def _evaluate_tiers(self, flow: Flow, direction: Direction) -> DirectionDecision:
-        if (admin := self.cluster_policies.decide(ADMIN, flow, direction)) is not None:
+        if (admin := self.cluster_policies.decide(ADMIN, self._matcher, flow, direction)) is not None:
             return admin
         rules = self.index.effective_rules(flow.subject(direction), direction)
         if rules.isolated_by:
             rule = self._matcher.first_match(rules.allow_rules, flow, direction)
             return DirectionDecision(bool(rule), rule.path if rule else "isolated", isolated_by=rules.isolated_by)
-        return self.cluster_policies.decide(BASELINE, flow, direction) or DirectionDecision(True, "non-isolated")
+        baseline = self.cluster_policies.decide(BASELINE, self._matcher, flow, direction)
+        return baseline or DirectionDecision(True, "non-isolated")
 
 
 def parse_network_policy(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: bool = False) -> ParsedSpec:

@@ -237,14 +237,19 @@ def _unmodelled(resource: ApiObject, engine: Engine) -> Iterator[UnmodelledPolic
     policy = UnmodelledPolicy(resource.cluster, resource.kind, resource.name, resource.spec)
     if kind is None and resource.kind.endswith("Policy") and not resource.kind.startswith("Staged"):
         yield replace(policy, namespace=namespace)
-    elif kind is PolicyKind.CLUSTER_NETWORK_POLICY and engine is Engine.CILIUM:
-        yield policy
+    elif kind is PolicyKind.CLUSTER_NETWORK_POLICY and engine is Engine.CILIUM and _has_run_time_peer(resource.spec):
+        # Depending on further settings, Cilium rejects the whole policy, or adds a rule for DNS.
+        yield replace(policy, reason="has nodes or domainNames, which are not modelled for Cilium")
     elif kind in TIERED_KINDS and engine is Engine.CALICO and _has_named_port(resource.spec):
         yield replace(policy, reason="has a namedPort, which Calico does not implement")
 
 
 def _has_named_port(spec: Mapping[str, Any]) -> bool:
     return any(path[-1] == "namedPort" for path in unsupported_by_calico(spec))
+
+
+def _has_run_time_peer(spec: Mapping[str, Any]) -> bool:
+    return any(path[-1] in ("nodes", "domainNames") for path in unsupported_by_calico(spec))
 
 
 def _policy(resource: ApiObject) -> Policy:

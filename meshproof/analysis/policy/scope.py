@@ -19,7 +19,7 @@ from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.dead_rules import policy_clusters
-from meshproof.analysis.policy.cilium import parse_cilium_policies
+from meshproof.analysis.policy.cilium import CiliumEngine
 from meshproof.analysis.policy.cluster_dns import DNS_LABEL, DNS_PORT
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.identity import Identities
@@ -296,12 +296,8 @@ def _selectors(snapshot: PolicySnapshot) -> Iterator[_Selectors]:
     if snapshot.engine is Engine.CALICO:
         yield from _calico_selectors(replace(snapshot, endpoints=()))
         return
-    if snapshot.engine is Engine.CILIUM:
-        specs, _ = parse_cilium_policies(snapshot, Identities(snapshot))
-    else:
-        engine = KubernetesEngine(snapshot)
-        specs = (*engine.index.specs, *engine.cluster_policies.specs)
-    for spec in specs:
+    engine = CiliumEngine(snapshot) if snapshot.engine is Engine.CILIUM else KubernetesEngine(snapshot)
+    for spec in (*engine.index.specs, *engine.cluster_policies.specs):
         peers = {selector for rule in spec.rules if rule.peers for selector in rule.peers.selectors}
         yield _Selectors(spec.policy, partial(matches, spec.subject), tuple(partial(matches, each) for each in peers))
 

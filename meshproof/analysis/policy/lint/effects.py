@@ -14,9 +14,7 @@ from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED
 from meshproof.analysis.policy.kubernetes import parse_cluster_policy
 from meshproof.analysis.policy.model import (
-    TIERED_KINDS,
     Direction,
-    Engine,
     Policy,
     PolicyKind,
     PolicySnapshot,
@@ -157,7 +155,7 @@ def _summarize(policy: Policy, snapshot: PolicySnapshot, dead: Collection[tuple[
         yield from _summarize_calico(policy, snapshot, dead)
     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
         yield _summarize_spec(kubernetes.parse_network_policy(policy, name), name, dead)
-    elif policy.kind in TIERED_KINDS and snapshot.engine is not Engine.CILIUM:
+    elif kubernetes.is_in_tier(snapshot, policy):
         yield _summarize_spec(parse_cluster_policy(policy, name), name, dead)
     elif policy.kind in _CILIUM_KINDS:
         yield from (

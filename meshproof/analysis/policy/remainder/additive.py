@@ -1,6 +1,6 @@
 """Translate Kubernetes and Cilium policy rules into flow sets; the symbolic form of `policy.additive.RuleMatcher`."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from meshproof.analysis.policy import identity
@@ -41,20 +41,16 @@ def kubernetes_chains(
 ) -> Iterator[RuleChain]:
     """Yield a pod's chains for the Admin tier, NetworkPolicy and the Baseline tier."""
     translator = _Translator(snapshot, pod, ALL_FLOWS)
-
-    def tier(name: str) -> RuleChain:
-        return RuleChain(tuple(map(translator.rule, engine.cluster_policies.rules(name, pod, direction))), drops=False)
-
     applied = engine.index.effective_rules(pod, direction)
-    yield tier(ADMIN)
-    yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), bool(applied.isolated_by))
-    yield tier(BASELINE)
+    yield translator.chain(engine.cluster_policies.rules(ADMIN, pod, direction))
+    yield translator.chain(applied.allow_rules, drops=bool(applied.isolated_by))
+    yield translator.chain(engine.cluster_policies.rules(BASELINE, pod, direction))
 
 
 def cilium_chains(
     snapshot: PolicySnapshot, engine: CiliumEngine, pod: Endpoint, direction: Direction
 ) -> Iterator[RuleChain]:
-    """Yield a pod's chain of deny rules, then its chain of allow rules."""
+    """Yield a pod's chains for the Admin tier, the deny rules, the allow rules and the Baseline tier."""
     options = snapshot.options_of(pod.cluster)
     local = Equal(flows.CLUSTER, engine.index.identities.cluster_name(pod.cluster))
     external = _WORLD if options.meshed else any_of(_WORLD, all_of(_PODS, none_of(local)))
@@ -62,9 +58,11 @@ def cilium_chains(
         external, *(peers for kind, peers in (("nodes", _NODES), ("pods", _PODS)) if options.cidrs_match(kind))
     )
     translator, applied = _Translator(snapshot, pod, by_cidr, external), engine.index.effective_rules(pod, direction)
-    yield RuleChain(tuple(map(translator.rule, applied.deny_rules)), drops=False)
-    isolated = bool(applied.isolated_by) or options.enforcement_mode == "always"
-    yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), isolated)
+    yield translator.chain(engine.cluster_policies.rules(ADMIN, pod, direction))
+    yield translator.chain(applied.deny_rules)
+    yield translator.chain(applied.allow_rules, drops=bool(applied.isolated_by))
+    yield translator.chain(engine.cluster_policies.rules(BASELINE, pod, direction))
+    yield translator.chain((), drops=options.enforcement_mode == "always")
 
 
 @dataclass(frozen=True)
@@ -75,6 +73,9 @@ class _Translator:
     pod: Endpoint
     by_cidr: Selector
     external: Selector = _WORLD
+
+    def chain(self, rules: Iterable[AdditiveRule], *, drops: bool = False) -> RuleChain:
+        return RuleChain(tuple(map(self.rule, rules)), drops)
 
     def rule(self, rule: AdditiveRule) -> RuleMatch:
         action = CalicoAction.DENY if rule.deny else CalicoAction.PASS if rule.passes else CalicoAction.ALLOW

@@ -6,7 +6,6 @@ from dataclasses import replace
 from meshproof.analysis.policy.calico.evaluation import CalicoEngine
 from meshproof.analysis.policy.cilium import CiliumEngine
 from meshproof.analysis.policy.decide import Evaluator, subject_may_select, unmodelled_fields, unmodelled_policies
-from meshproof.analysis.policy.kubernetes import KubernetesEngine
 from meshproof.analysis.policy.lint import calico, cilium
 from meshproof.analysis.policy.model import (
     TIERED_KINDS,
@@ -42,7 +41,7 @@ def describe_unmodelled(
     """Describe each kind, field or value that `chains` omit and that may affect the pod."""
     snapshot, engine = evaluator.snapshot, evaluator.engine
     yield from (f"{each} {each.reason}" for each in unmodelled_policies(snapshot, pod, direction))
-    if isinstance(engine, KubernetesEngine):
+    if not isinstance(engine, CalicoEngine):
         yield from engine.cluster_policies.describe_ties(pod, direction)
     refused = _unparsed(evaluator, pod)
     rules = [match.rule for chain in chains for match in chain.matches]
