@@ -5,6 +5,7 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 
 from meshproof.concurrency import map_concurrently
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.nodes import list_nodes
 from meshproof.logs import ignore_errors
@@ -13,7 +14,12 @@ from meshproof.model.plan import Cni
 from meshproof.provision.connection import connected
 from meshproof.provision.errors import CompoundError, ProvisionError, UnreachableError
 
-CNI_GROUPS = {Cni.CALICO_BGP: "crd.projectcalico.org/v1", Cni.CILIUM_CLUSTERMESH: "cilium.io/v2"}
+CNI_GROUPS = {
+    Cni.CALICO_BGP: ("crd.projectcalico.org/v1", "projectcalico.org/v3"),
+    Cni.CILIUM_CLUSTERMESH: ("cilium.io/v2",),
+}
+"""A cluster with the CNI serves at least one of these. With native v3 CRDs, Calico has only the second."""
+
 REMOTE_CLUSTER_PATHS = tuple(
     f"/apis/{group}/remoteclusterconfigurations" for group in ("projectcalico.org/v3", "crd.projectcalico.org/v1")
 )
@@ -93,12 +99,8 @@ def node_addresses(handle: ClusterHandle, exclude: tuple[str, ...] = ()) -> list
 def _cluster_uid(handle: ClusterHandle, cni: Cni) -> str:
     with connected(handle) as cluster:
         namespace = cluster.get("/api/v1/namespaces/kube-system")
-        try:
-            if cni in CNI_GROUPS:
-                cluster.get(f"/apis/{CNI_GROUPS[cni]}")
-        except ApiError as error:
-            if error.status == HTTPStatus.NOT_FOUND:  # the only conclusive status: API discovery may be forbidden
-                raise _cni_mismatch(handle, cni) from None
+        if cni in CNI_GROUPS and all(_is_absent(cluster, group) for group in CNI_GROUPS[cni]):
+            raise _cni_mismatch(handle, cni)
     try:
         return str(namespace["metadata"]["uid"])
     except (KeyError, TypeError):
@@ -111,11 +113,19 @@ def _cluster_uid(handle: ClusterHandle, cni: Cni) -> str:
         ) from None
 
 
+def _is_absent(cluster: Cluster, group: str) -> bool:
+    try:
+        cluster.get(f"/apis/{group}")
+    except ApiError as error:
+        return error.status == HTTPStatus.NOT_FOUND  # the only conclusive status: API discovery may be forbidden
+    return False
+
+
 def _cni_mismatch(handle: ClusterHandle, cni: Cni) -> ProvisionError:
     return ProvisionError(
         f"the cluster has no {cni.value.partition('-')[0].capitalize()}",
         where=f"{handle.region} (context {handle.context})",
-        expected=f"API group {CNI_GROUPS[cni]}, as cni.kind is {cni.value}",
+        expected=f"API group {' or '.join(CNI_GROUPS[cni])}, as cni.kind is {cni.value}",
         observed="404 Not Found",
         remedy="correct cni.kind in the environment file, or the region's context",
     )

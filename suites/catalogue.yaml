@@ -103,6 +103,7 @@ failure_modes:
     description: The database does not recover from an outage within its budgets.
 
 # Read-only commands for the `confirm` field. A report shows the first alternative whose placeholders are all known.
+# Calico's kinds are in crd.projectcalico.org, or only in projectcalico.org if the cluster has native v3 CRDs.
 commands:
   nodes: ["{kubectl} get nodes -o wide --show-labels"]
   node: ["{kubectl} describe node {node}"]
@@ -121,16 +122,24 @@ commands:
     - "{cilium} ip -d link show"
     - "{ssh} ip -d link show"
   ip-pools:
-    - "{kubectl_calico} get ippools.crd.projectcalico.org -o yaml"
+    - >-
+      {kubectl_calico} get ippools.crd.projectcalico.org -o yaml
+      || {kubectl_calico} get ippools.projectcalico.org -o yaml
     - "{kubectl_cilium} -n {cilium_namespace} describe configmap cilium-config"
   ipam-blocks:
-    - "{kubectl_calico} get blockaffinities.crd.projectcalico.org -o yaml"
+    - >-
+      {kubectl_calico} get blockaffinities.crd.projectcalico.org -o yaml
+      || {kubectl_calico} get blockaffinities.projectcalico.org -o yaml
     - "{kubectl_cilium} get ciliumnodes -o yaml"
   mesh-settings:
-    - "{kubectl_calico} get bgpconfigurations.crd.projectcalico.org -o yaml"
+    - >-
+      {kubectl_calico} get bgpconfigurations.crd.projectcalico.org -o yaml
+      || {kubectl_calico} get bgpconfigurations.projectcalico.org -o yaml
     - "{kubectl_cilium} -n {cilium_namespace} describe configmap cilium-config"
   peers:
-    - "{kubectl_calico} get bgppeers.crd.projectcalico.org -o yaml"
+    - >-
+      {kubectl_calico} get bgppeers.crd.projectcalico.org -o yaml
+      || {kubectl_calico} get bgppeers.projectcalico.org -o yaml
     - "{cilium} cilium-dbg troubleshoot clustermesh"
   sessions:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols all"
@@ -153,7 +162,9 @@ commands:
   identities: ["{cilium} cilium-dbg identity list"]
   remote-clusters:
     - "{cilium} cilium-dbg troubleshoot clustermesh"
-    - "{kubectl_calico} get remoteclusterconfigurations.crd.projectcalico.org"
+    - >-
+      {kubectl_calico} get remoteclusterconfigurations.crd.projectcalico.org
+      || {kubectl_calico} get remoteclusterconfigurations.projectcalico.org
   kvstore: ["{cilium} cilium-dbg troubleshoot clustermesh"]
   cni-health:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols"
@@ -162,7 +173,9 @@ commands:
     - "{kubectl_calico} get pods -A -o wide -l 'k8s-app in (calico-node,calico-typha,calico-kube-controllers)'"
     - "{kubectl_cilium} get pods -A -o wide -l app.kubernetes.io/part-of=cilium"
   policies:
-    - "{kubectl_calico} get networkpolicies,globalnetworkpolicies.crd.projectcalico.org,networkpolicies.crd.projectcalico.org -o yaml -A"
+    - >-
+      {kubectl_calico} get networkpolicies,globalnetworkpolicies.crd.projectcalico.org,networkpolicies.crd.projectcalico.org -o yaml -A
+      || {kubectl_calico} get networkpolicies,globalnetworkpolicies.projectcalico.org,networkpolicies.projectcalico.org -o yaml -A
     - "{kubectl_cilium} get networkpolicies,ciliumnetworkpolicies,ciliumclusterwidenetworkpolicies -o yaml -A"
     - "{kubectl} get networkpolicies -o yaml -A"
   corefile: ["{kubectl_dns} get configmap {dns_config_maps} --ignore-not-found -o yaml"]

@@ -29,7 +29,7 @@ from meshproof.probes.preflight import agents_namespace, roles
 from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime import rbac as manifest
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import calico_group
+from meshproof.probes.runtime.cni_api import SERVED_GROUP, STORED_GROUP, calico_group
 from meshproof.probes.runtime.network_policy import Destination, network_policies
 from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT
 from meshproof.provision.connection import connected
@@ -86,6 +86,7 @@ def _account(_context: click.Context, _parameter: click.Parameter, value: str | 
 @click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
 @click.option("--no-admission-policy", is_flag=True, help="Omit the policy that admits only the probe pods.")
 @click.option("--no-network-policy", is_flag=True, help="Omit the network policies that allow the probes' traffic.")
+@click.option("--calico-v3", is_flag=True, help="Print Calico's policies in projectcalico.org/v3, for native v3 CRDs.")
 @click.option(
     "--serviceaccount",
     metavar="NAMESPACE:NAME",
@@ -101,6 +102,7 @@ def rbac(
     no_namespace: bool,
     no_admission_policy: bool,
     no_network_policy: bool,
+    calico_v3: bool,
     serviceaccount: tuple[str, str] | None,
     kubeconfig_path: Path | None,
 ) -> None:
@@ -129,7 +131,8 @@ def rbac(
         ]
 
     def printed(region: str) -> list[KubeObject]:
-        return objects(region) + ([] if no_network_policy else network_policies(fleet, region))
+        group = SERVED_GROUP if calico_v3 else STORED_GROUP
+        return objects(region) + ([] if no_network_policy else network_policies(fleet, region, calico_group=group))
 
     warning = list(_warning(fleet.tier, restricted=not no_admission_policy))
     if not apply:

@@ -19,7 +19,7 @@ from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import POSTGRESQL
 from meshproof.model.plan import CLIENT, CLUSTERSET_DOMAIN, DATABASE, DatabasePlan
 from meshproof.probes.observers.formation.discovery import discover_databases
-from meshproof.probes.runtime.cni_api import served_groups
+from meshproof.probes.runtime.cni_api import SERVED_GROUP, STORED_GROUP, served_groups
 from meshproof.provision.errors import ProvisionError
 
 CLIENT_LABEL = "app=cockroachdb-client"
@@ -31,6 +31,8 @@ _POLICIES = (
     "policy.networking.k8s.io/v1alpha2/clusternetworkpolicies",
     "crd.projectcalico.org/v1/globalnetworkpolicies",
     "crd.projectcalico.org/v1/namespaces/{}/networkpolicies",
+    "projectcalico.org/v3/globalnetworkpolicies",
+    "projectcalico.org/v3/namespaces/{}/networkpolicies",
     "cilium.io/v2/ciliumclusterwidenetworkpolicies",
     "cilium.io/v2/namespaces/{}/ciliumnetworkpolicies",
 )
@@ -138,6 +140,8 @@ def _subjects(survey: Survey) -> Iterator[set[str]]:
     served: set[str] = set()
     with survey.reading("network policies"):  # RBAC also denies reading a kind that is not served
         served = served_groups(survey.cluster)
+    if STORED_GROUP in served:  # Calico's API server has the same policies, and needs permissions for their tiers
+        served.discard(SERVED_GROUP)
     for path in (each for each in _POLICIES if each.partition("/")[0] in {*served, "networking.k8s.io"}):
         with survey.reading("network policies"), suppress_status(HTTPStatus.NOT_FOUND):
             for policy in survey.cluster.items(f"/apis/{path.format(survey.members[0]['metadata']['namespace'])}"):

@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from ipaddress import IPv4Address
+from itertools import product
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -53,8 +54,8 @@ from meshproof.probes.observers.tls.certificates import (
 )
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import calico_group, calico_objects
-from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
+from meshproof.probes.runtime.cni_api import calico_group, calico_objects, served_groups
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 API_SERVER_PORT = 6443
@@ -71,9 +72,7 @@ WRITE_PERMISSIONS = tuple(
         ("", "nodes"),
         ("", "pods"),
         ("", "secrets"),
-        ("crd.projectcalico.org", "ippools"),
-        ("crd.projectcalico.org", "bgppeers"),
-        ("crd.projectcalico.org", "globalnetworkpolicies"),
+        *product(CALICO_GROUPS, ("ippools", "bgppeers", "globalnetworkpolicies")),
     )
     for verb in ("create", "update", "patch", "delete")
 )
@@ -186,7 +185,9 @@ def _observe(cluster: Cluster) -> _ClusterState:
     nodes = [read_node(cluster.region, item) for item in cluster.items("/api/v1/nodes")]
     group = calico_group(cluster)
     names = tuple(item["metadata"]["name"] for item in remote_configurations(cluster, group))
-    permissions = (*READ_PERMISSIONS, *WRITE_PERMISSIONS)
+    served = {"", *served_groups(cluster)}
+    writes = [each for each in WRITE_PERMISSIONS if each[0] in served]
+    permissions = (*READ_PERMISSIONS, *writes)
     allowed = dict(map_concurrently(lambda each: _is_allowed(cluster, *each), permissions, limit=IDLE_CONNECTIONS))
     return _ClusterState(
         names=names,
@@ -197,7 +198,9 @@ def _observe(cluster: Cluster) -> _ClusterState:
         nodes={node.name: node.internal_ip for node in nodes},
         block_nodes=tuple(_block_nodes(calico_objects(cluster, group, "ipamblocks"))),
         readable=all(allowed[permission] for permission in READ_PERMISSIONS),
-        writable=tuple(f"{verb} {plural}" for group, plural, verb in WRITE_PERMISSIONS if allowed[group, plural, verb]),
+        writable=tuple(
+            dict.fromkeys(f"{verb} {plural}" for group, plural, verb in writes if allowed[group, plural, verb])
+        ),
     )
 
 

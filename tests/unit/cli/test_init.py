@@ -1,5 +1,6 @@
 """`meshproof init` on constructed clusters: managed networks, CNI variants, databases and errors."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ class FakeCluster:
 
     def __init__(self, context, number):
         self.region, self.description, self.number = context, context, number
-        self.objects, self.errors = {}, {}
+        self.objects, self.errors, self.groups = {}, {}, []
         self.add("namespaces", "kube-system", meta={"uid": context})
         for zone in (0, 64):
             status = {"addresses": [{"type": "InternalIP", "address": f"10.{number}.{zone}.5"}]}
@@ -57,7 +58,7 @@ class FakeCluster:
 
     def get(self, path):
         if path == "/apis":
-            return {}
+            return {"groups": [{"name": name} for name in self.groups]}
         collection, _, name = path.rpartition("/")
         for item in self.items(collection):
             if item["metadata"]["name"] == name:
@@ -229,6 +230,25 @@ def test_policy_rules_never_become_intent(clusters, rule):
         {"from": "database", "to": "database", "ports": [26257, 8080, 26258]},
         {"from": "client", "to": "database", "ports": [26257, 8080]},
     ]
+
+
+@pytest.mark.parametrize("resource", ["globalnetworkpolicies", "networkpolicies"])
+@pytest.mark.parametrize(
+    "groups", [["crd.projectcalico.org"], ["projectcalico.org"], ["crd.projectcalico.org", "projectcalico.org"]]
+)
+def test_finds_calico_policy_in_either_group(clusters, groups, resource):
+    """With native v3 CRDs, crd.projectcalico.org does not exist (https://github.com/projectcalico/calico/pull/12062)."""
+    for cluster in clusters:
+        calico(cluster)
+        database(cluster)
+        cluster.add(resource, "db/database", spec={"selector": 'app.kubernetes.io/name == "cockroachdb"'})
+        cluster.groups = groups
+        cluster.items = partial(policies_only_in, groups[0], cluster.items)
+    assert "policy" in init()
+
+
+def policies_only_in(group, items, path, **query):
+    return [] if path.endswith("policies") and path.split("/")[2] != group else items(path, **query)
 
 
 @pytest.mark.parametrize(

@@ -209,3 +209,12 @@ def test_apply_keeps_the_pod_security_level_of_other_workloads(monkeypatch, pods
     monkeypatch.setattr("meshproof.cli.commands.access.read_policies", lambda _: Policies((), ()))
     assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), "--apply", *options]) == code
     assert cluster.patch.called is (code == 0)
+
+
+@pytest.mark.parametrize(
+    ("options", "version"), [((), "crd.projectcalico.org/v1"), (("--calico-v3",), "projectcalico.org/v3")]
+)
+def test_prints_policies_in_the_chosen_calico_group(manifest, options, version):
+    assert {each["apiVersion"] for each in manifest("aws-calico", *options) if each["kind"] == "NetworkPolicy"} == {
+        version
+    }

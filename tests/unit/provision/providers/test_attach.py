@@ -44,6 +44,7 @@ class FakeApiServer:
         status: int = 200,
         nodes_status: int = 200,
         cni: Cni = Cni.CALICO_BGP,
+        group: str = "",
         remote_cluster: str = "",
         version: str = "v1.31.4",
     ) -> None:
@@ -51,7 +52,7 @@ class FakeApiServer:
             routes = {
                 "/api/v1/namespaces/kube-system": (status, {"metadata": {"uid": uid}}),
                 "/version": (200, {"gitVersion": version}),
-                f"/apis/{CNI_GROUPS[cni]}": (200, {"kind": "APIResourceList"}),
+                f"/apis/{group or CNI_GROUPS[cni][0]}": (200, {"kind": "APIResourceList"}),
                 "/api/v1/nodes": (nodes_status, {"items": [_node(uid)]}),
             }
             if remote_cluster:
@@ -351,6 +352,10 @@ def test_rejects_untrusted_certificate(attach: Attach) -> None:
 def test_rejects_cni_mismatch(attach: Attach) -> None:
     with pytest.raises(ProvisionError, match=r"us-east-2 .*: the cluster has no Calico"):
         attach(overrides={"us-east-2": {"cni": Cni.CILIUM_CLUSTERMESH}})
+
+
+def test_accepts_calico_with_native_v3_crds(attach: Attach) -> None:
+    assert attach(overrides={"us-east-2": {"group": "projectcalico.org/v3"}})
 
 
 def test_reports_all_unusable_clusters(attach: Attach) -> None:
