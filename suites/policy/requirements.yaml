@@ -74,7 +74,9 @@ requirements:
         Matches the selectors of the policies that can affect a declared role, a flow or the mesh against existing
         endpoints, network sets and a placeholder pod for each declared role. Policies in the test namespace are
         evaluated as if the test pods existed. A remark counts the other policies.
-      met: Every satisfiable policy and rule has a match.
+      met: >-
+        Every satisfiable policy and rule has a match. The policies of Calico's operator are exempt, unless they are
+        cluster-wide or in the namespace of a role.
       violated: A satisfiable policy or rule matches nothing.
       inconclusive: >-
         There are no policies, one cannot be evaluated, or policies or the objects that they select could not be read.

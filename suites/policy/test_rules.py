@@ -19,7 +19,7 @@ from meshproof.analysis.policy.conformance.observed import database_pods, intent
 from meshproof.analysis.policy.decide import dead_rules
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, PolicySnapshot
-from meshproof.analysis.policy.read import snapshot_of
+from meshproof.analysis.policy.read import ApiObject, snapshot_of
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
 from meshproof.model.facts import Policies, PolicyObject
 from meshproof.model.formatting import format_list
@@ -32,6 +32,9 @@ _UNSATISFIABLE = frozenset({"unsatisfiable-selector", "unsatisfiable-by-implicit
 
 _UNMATCHED = frozenset({"no-matching-peers", "selects-no-endpoints"})
 """Dead rule reasons: no existing endpoint matches."""
+
+_OPERATOR_TIERS = ("calico-system", "allow-tigera")
+"""The tier that Calico's operator creates for its own policies, and its former name."""
 
 _RULE_SUFFIX = re.compile(r"/(ingress|egress)(Deny)?/.*")
 _PROBE_LABEL = "meshproof/probe"
@@ -77,6 +80,8 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
     snapshot = replace(snapshot, endpoints=(*snapshot.endpoints, *pods), namespaces={**planned, **snapshot.namespaces})
     dead = dead_rules(snapshot) if policies.endpoints else ()
     unmatched = _without_test_copies(plan, snapshot, [each for each in dead if each.reason in _UNMATCHED])
+    of_operator = _policies_of_operator(plan, policies, snapshot)
+    unmatched = [each for each in unmatched if (each.cluster, _split_path(each.rule)[0]) not in of_operator]
     inputs = ("objects", "endpoints", "namespaces", "accounts", "services", "settings", "remotes")
     return conclude(
         expected="every selector of a policy and of its rules matches an endpoint or a network set",
@@ -88,6 +93,32 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
         reference_gaps=gap_findings(policies.gaps, *inputs) if unmatched else (),
         warnings=_describe_omitted(policies),
     )
+
+
+def _policies_of_operator(plan: Plan, policies: Policies, snapshot: PolicySnapshot) -> set[tuple[str, str]]:
+    """Return (cluster, path) of the policies of Calico's operator that can select no declared role.
+
+    Their rules name optional components, and the operator reverts any edit.
+    """
+    managed = {
+        (each.region, each.namespace, each.name)
+        for each in policies.objects
+        if _is_of_operator(json.loads(each.document))
+    }
+    roles = intent_of(plan).roles
+    pods = (*database_pods(plan, policies), *(pod for pod in policies.endpoints if any(map(pod.has_role, roles))))
+    of_roles = {"", *(pod.namespace for pod in pods), *(name for role in roles for name in role.namespaces)}
+    return {
+        (each.cluster, each.path)
+        for each in snapshot.policies
+        if (each.cluster, each.namespace, each.name) in managed and each.namespace not in of_roles
+    }
+
+
+def _is_of_operator(document: Mapping[str, Any]) -> bool:
+    policy = ApiObject("", document)
+    is_labelled = policy.labels.get("app.kubernetes.io/managed-by") == "tigera-operator"
+    return is_labelled or policy.spec.get("tier") in _OPERATOR_TIERS
 
 
 def _describe_omitted(policies: Policies) -> list[str]:
