@@ -300,7 +300,7 @@ requirements:
       observation: >-
         Calico: reads Felix's `externalNodesList` (`FELIX_EXTERNALNODESCIDRLIST` takes precedence) and every node's IP
         set `cali40all-hosts-net` or `cali40all-vxlan-net`; not applicable without encapsulation. Cilium: reads every
-        agent's node list. With Calico's eBPF data plane, the remote hosts in `calico-node -bpf routes dump` replace the
+        agent's node list. With Calico's eBPF data plane, the remote hosts in the dump of its BPF routes replace the
         IP set.
       met: >-
         Every entry lies in a `regions[].node_cidr`. Each remote node subnet is fully allowed (Calico) or contains a

@@ -21,7 +21,10 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows, reducing_command
 
 SET_PREFIX = "cali40"
-_BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && calico-node -bpf routes dump'
+BPF_DUMP = "{ calico-node -bpf routes dump || calico component node bpf routes dump; }"
+"""From 3.33, the image has only the program `calico`."""
+
+_BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && {BPF_DUMP}'
 _SETS = f'{{ ipset save; nft -j list sets; {_BPF_ROUTES}; }} 2>/dev/null | reduce "$known0"'
 """Felix uses ipset, nftables or BPF maps, depending on its mode, so the other commands may fail."""
 
