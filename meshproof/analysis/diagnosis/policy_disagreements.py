@@ -10,7 +10,7 @@ from meshproof.analysis.policy.conformance.observed import (
     describe_participant,
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
-from meshproof.model.facts import Enforcement, Policies
+from meshproof.model.facts import Enforcement, PeerKind, Policies
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
 
@@ -37,8 +37,14 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
 
 def _is_conclusive(flow: ObservedFlow, paths: WorkingPaths) -> bool:
     if flow.result is FlowResult.BLOCKED:
-        return flow.trial.control is not False and paths.is_open(flow)
+        return flow.trial.control is not False and paths.is_open(flow) and not _may_be_silent(flow)
     return flow.result is FlowResult.PASSED
+
+
+def _may_be_silent(flow: ObservedFlow) -> bool:
+    """A closed UDP or SCTP port may answer only with an ICMP error, and Linux limits the rate of those."""
+    is_served = flow.has_listener or flow.target.kind is PeerKind.DNS
+    return flow.trial.protocol in ("UDP", "SCTP") and not is_served
 
 
 def _contradiction(group: list[ObservedFlow], predicted: PolicyPredictor) -> Contradiction:

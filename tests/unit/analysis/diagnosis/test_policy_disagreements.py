@@ -3,6 +3,8 @@
 from dataclasses import replace
 from ipaddress import IPv4Address
 
+import pytest
+
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
 from tests.unit.analysis.policy.conformance.policy_world import (
@@ -93,3 +95,15 @@ def test_enforced_incorrect_policy_is_consistent():
     objects = tuple(policy_object(name, specs.get(name)) for name in REGIONS)
     facts = with_passed(enforcement(), role(EAST), role(WEST), OTHER_PORT)
     assert disagreements(facts, replace(policies(), objects=objects)) == ()
+
+
+@pytest.mark.parametrize(
+    ("protocol", "received", "count"), [("UDP", None, 0), ("SCTP", None, 0), ("UDP", False, 1), ("TCP", None, 1)]
+)
+def test_silence_needs_a_listener_except_with_tcp(protocol, received, count):
+    """On real Calico without a policy, 6 of 12 closed UDP ports answered."""
+    facts = enforcement()
+    passing = FlowTrial(role(EAST), role(WEST), "TCP", SQL, ProbeOutcome.OPEN)
+    silent = FlowTrial(role(EAST), role(WEST), protocol, 40999, ProbeOutcome.DROPPED, received=received)
+    unrestricted = replace(policies(), objects=())
+    assert len(disagreements(replace(facts, trials=(passing, silent)), unrestricted)) == count
