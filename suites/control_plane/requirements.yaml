@@ -15,7 +15,8 @@ requirements:
         Cilium agent.
       met: >-
         Every workload has all desired replicas ready, every TigeraStatus is Available and neither Progressing nor
-        Degraded, and every Cilium agent reports Ok or Disabled.
+        Degraded, and every Cilium agent reports Ok or Disabled. A remark names a release that is newer than meshproof
+        knows, and IP-in-IP between clusters from Calico 3.33, which deprecates it.
       violated: >-
         A component is unhealthy, is scaled to zero or has unready replicas; a Cilium workload is missing; or a cluster
         lacks a component that most clusters have.

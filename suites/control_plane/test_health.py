@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address
 from itertools import product
 
@@ -33,7 +33,7 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import Cni, mesh_name
+from meshproof.model.plan import BgpTopology, Cni, Encapsulation, mesh_name
 
 MAX_MINOR_SKEW = 1
 """The minor version skew allowed between clusters, as during an upgrade."""
@@ -52,6 +52,12 @@ K3S_REQUIRED = (
         "--disable-network-policy",
     ),
 )
+
+NEWEST_RELEASES = {"calico-node": (3, 33), "cilium": (1, 20)}
+"""The newest (major, minor) whose behaviour the checks model, by the name of the agents' DaemonSet."""
+
+IPIP_DEPRECATED = (3, 33)
+"""Source: Calico's design/cluster-route-programming/DESIGN.md."""
 
 PLUGIN_NAMES = {Cni.CALICO_BGP: "Calico", Cni.CILIUM_CLUSTERMESH: "Cilium", Cni.NATIVE: "the native CNI"}
 OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
@@ -100,7 +106,28 @@ def test_components_are_healthy(plan: Plan, components: Components) -> Verdict:
                 if item.healthy is None and item.ready is None
             ),
         ],
+        warnings=list(_release_remarks(plan, installed)),
     )
+
+
+def _release_remarks(plan: Plan, components: Iterable[Component]) -> Iterator[str]:
+    """Name the releases that deprecate the planned design, or are newer than those that meshproof knows."""
+    regions: defaultdict[tuple[str, tuple[int, int]], list[str]] = defaultdict(list)
+    for item in components:
+        if item.name in NEWEST_RELEASES and (match := re.search(r"(?:^|v)(\d+)\.(\d+)", item.version)):
+            regions[item.name, (int(match[1]), int(match[2]))].append(item.region)
+    tunnels_by_bgp = plan.encapsulation is Encapsulation.IPIP and plan.bgp is not BgpTopology.NONE
+    for (name, release), where in regions.items():
+        subject = "{} {}.{} in {}".format(name, *release, format_list(dict.fromkeys(where)))
+        if name == "calico-node" and release >= IPIP_DEPRECATED and tunnels_by_bgp:
+            yield (
+                f"{subject}: IP-in-IP between clusters needs BIRD to program the routes, which is deprecated, with "
+                "removal planned for 3.35: before that upgrade, route the pod CIDRs in the underlay and set ipipMode Never"
+            )
+        if release > NEWEST_RELEASES[name]:
+            yield "{} is newer than {}.{}, the newest release that meshproof knows".format(
+                subject, *NEWEST_RELEASES[name]
+            )
 
 
 @requirement("MESH-CP-014")
