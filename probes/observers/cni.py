@@ -134,6 +134,8 @@ def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
         return
     purpose = "to test that a global Service reaches backends in every cluster"
     yield from (RbacRule(verb, "", "services", scope.fleet.probe_namespace, purpose) for verb in ("create", "delete"))
+    if scope.cni is Cni.CILIUM_CLUSTERMESH:
+        yield RbacRule("get", "", "configmaps", scope.cni_namespace, "to read Cilium's settings", CILIUM_CONFIG)
     if scope.cni is Cni.CALICO_BGP:
         yield RbacRule("list", "discovery.k8s.io", "endpointslices", None, purpose)
         yield RbacRule("watch", "discovery.k8s.io", "endpointslices", None, purpose, optional=True)

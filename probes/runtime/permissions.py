@@ -31,6 +31,7 @@ _LEASE_GROUP = "coordination.k8s.io"
 CILIUM_GROUP = "cilium.io"
 CILIUM_NAMESPACE = "kube-system"
 CILIUM_CONFIG = "cilium-config"
+CILIUM_GLOBAL_NAMESPACE = "clustermesh.cilium.io/global"
 CILIUM_DAEMON_SET = "cilium"
 CILIUM_DEPLOYMENTS = ("cilium-operator", "clustermesh-apiserver")
 

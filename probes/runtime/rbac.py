@@ -12,8 +12,16 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import Cni
 from meshproof.probes.runtime.cni_api import VERSIONS, calico_group
-from meshproof.probes.runtime.permissions import RBAC_GROUP, TIMER_ACCOUNT, VERIFIER_ACCOUNT, FeatureRole, RbacRule
+from meshproof.probes.runtime.permissions import (
+    CILIUM_GLOBAL_NAMESPACE,
+    RBAC_GROUP,
+    TIMER_ACCOUNT,
+    VERIFIER_ACCOUNT,
+    FeatureRole,
+    RbacRule,
+)
 from meshproof.probes.runtime.workloads import client_role
 
 INSTALLATION = "meshproof/rbac"
@@ -41,7 +49,10 @@ def probe_namespace(fleet: Fleet) -> KubeObject:
     privileged = partitions or Capability.NODE_PROBES in fleet.effective_capabilities
     labels = {"pod-security.kubernetes.io/enforce": "privileged" if privileged else "restricted"}
     labels[OWNED] = "false"  # applying the manifest makes a temporary namespace permanent
-    return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fleet.probe_namespace, "labels": labels}}
+    metadata: KubeObject = {"name": fleet.probe_namespace, "labels": labels}
+    if fleet.plan.cni is Cni.CILIUM_CLUSTERMESH:  # a mesh may export only the namespaces that opt in
+        metadata["annotations"] = {CILIUM_GLOBAL_NAMESPACE: "true"}
+    return {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}
 
 
 def rbac_objects(

@@ -421,13 +421,15 @@ requirements:
     method:
       observation: >-
         Lists every agent's security identities by cluster and compares them with those on that cluster's own agents.
-      met: Every agent has all identities of every cluster, and their numbers lie in the range of the cluster's id.
+      met: >-
+        Every agent has all identities of every cluster, and their numbers lie in the range of the cluster's id. Other
+        clusters need not have those of a namespace that is not global, unless it is the database's.
       violated: >-
         An agent lacks some or all identities of a cluster, a number is out of range, or an identity names an unplanned
         cluster.
       inconclusive: >-
-        The inventory or an agent's identities could not be read, or an agent lists fewer than another and no second
-        reading confirms it.
+        The inventory, an agent's identities or the namespace of a missing one could not be read, or an agent lists
+        fewer than another and no second reading confirms it.
     remedy: >-
       Check `regions[].cluster_name` and `cluster_id` in the environment file. If the file is correct, compare
       `cilium-dbg identity list` on the affected node and in the remote cluster, and restart an agent that missed

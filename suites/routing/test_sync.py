@@ -151,6 +151,8 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
         elif item.missing:
             actual = f"identity {format_list(item.missing)} missing"
             cause = "the agent missed an update: policy on that node drops traffic of those workloads"
+            if item.withheld_namespace and names[item.cluster] != item.region:
+                cause = f"{item.withheld_namespace} is not a global namespace: annotate it with clustermesh.cilium.io/global=true"
             deviations.append((key, (item.cluster, "all identities that the cluster's own agents list", actual, cause)))
     nodes = planned_nodes(plan, inventory)
     examined = 0
@@ -181,6 +183,7 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
         gaps=[
             *gap_findings(inventory.gaps),
             *missing_node_gaps(nodes, known, "the agent's identity list", federation.gaps),
+            *gap_findings(gap for gap in federation.gaps_naming("identities") if not gap.node),
             *_unconfirmed_shortfalls(plan, federation),
         ],
     )

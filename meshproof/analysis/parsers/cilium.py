@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from meshproof.model.cidr import parse_ipv4
 
+NAMESPACE_LABEL = "k8s:io.kubernetes.pod.namespace"
 CLUSTER_LABEL = "k8s:io.cilium.k8s.policy.cluster"
 
 IDENTITY_BITS = 16
@@ -119,10 +120,11 @@ class IpcacheEntry:
 
 @dataclass(frozen=True)
 class ListedIdentity:
-    """A security identity. `cluster` is None for reserved and node-local identities."""
+    """A security identity. `cluster` is None for reserved and node-local identities, and `namespace` is ""."""
 
     number: int
     cluster: str | None
+    namespace: str = ""
 
 
 @dataclass(frozen=True)
@@ -325,8 +327,9 @@ def parse_identities(output: str) -> tuple[ListedIdentity, ...]:
 
     def read_json(identities: Any) -> tuple[ListedIdentity, ...]:
         return tuple(
-            ListedIdentity(int(identity["id"]), cluster_of(identity.get("labels") or ()))
+            ListedIdentity(int(identity["id"]), cluster_of(labels), _label_value(labels, NAMESPACE_LABEL) or "")
             for identity in identities or ()
+            for labels in [identity.get("labels") or ()]
         )
 
     return _parse("identity list", output, read_json)
@@ -334,7 +337,11 @@ def parse_identities(output: str) -> tuple[ListedIdentity, ...]:
 
 def cluster_of(labels: Iterable[str]) -> str | None:
     """Return the cluster name in an identity's "key=value" labels, or None."""
-    return next((value for key, _, value in (label.partition("=") for label in labels) if key == CLUSTER_LABEL), None)
+    return _label_value(labels, CLUSTER_LABEL)
+
+
+def _label_value(labels: Iterable[str], name: str) -> str | None:
+    return next((value for key, _, value in (label.partition("=") for label in labels) if key == name), None)
 
 
 # --- health ---------------------------------------------------------------------------------------------------------

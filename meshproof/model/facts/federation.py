@@ -177,7 +177,8 @@ class IdentityCount:
     Attributes:
         out_of_range: how many are outside the numeric range of the cluster's id.
         missing: identities that the agent lacked throughout the convergence budget; None if the lists could not be
-            compared.
+            compared. Those of a namespace that is not global count only if it is the database's.
+        withheld_namespace: the database's namespace, if `cluster` is known not to export it.
     """
 
     region: str
@@ -186,6 +187,7 @@ class IdentityCount:
     identities: int
     out_of_range: int = 0
     missing: tuple[int, ...] | None = None
+    withheld_namespace: str = ""
 
 
 @dataclass(frozen=True)

@@ -52,6 +52,7 @@ from meshproof.probes.observers.cilium.health import (
     success_ages,
 )
 from meshproof.probes.observers.cilium.kvstore import observe_kvstores
+from meshproof.probes.observers.cilium.namespaces import NamespaceExports
 from meshproof.probes.observers.cilium.services import GLOBAL, observe_services
 from meshproof.probes.observers.cilium.settings import (
     READ_SETTINGS,
@@ -88,6 +89,9 @@ Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]
 
 Missing: TypeAlias = dict[tuple[str, str, str], tuple[int, ...]]
 """Numeric identities, by the agent's region and node and the name of the cluster that allocated them."""
+
+IsNeeded: TypeAlias = Callable[[str, str], bool]
+"""Whether other clusters must have the identities of a (region, namespace)."""
 
 
 @dataclass
@@ -148,11 +152,12 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
     nodes = facts.nodes.rows()
     queried = {(agent.region, agent.node) for agent in responsive}
     sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in queried]
+    exports = NamespaceExports(clusters)
     with ThreadPoolExecutor(max_workers=4) as executor:
         health_future = executor.submit(await_current, clusters, facts.outdated_health)
         reconnect_future = executor.submit(_reconnect, clusters, agent_by_region.values(), facts.remotes)
         identity_future = executor.submit(
-            missing_identities, plan, facts.listings, lambda: _list_identities(clusters, responsive)
+            missing_identities, plan, facts.listings, lambda: _list_identities(clusters, responsive), exports.is_needed
         )
         balance_future = executor.submit(
             probe_global_service, clusters, probe_set, test_service, sources, facts.remotes
@@ -162,6 +167,7 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
         services, service_gaps = observe_services(clusters, agent_by_region, [row for row, _ in distinct_rows(nodes)])
         balance, balance_gaps = balance_future.result()
     missing = identity_future.result()
+    withheld = {mesh_name(each): exports.withheld_database(each.name) for each in plan.regions}
     for agent, sample in health_future.result():
         facts.add_health(agent, sample)
     remotes, reconnect_gaps = reconnect_future.result()
@@ -174,12 +180,17 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
         contents=kvstores.contents,
         nodes=nodes,
         identities=tuple(
-            replace(entry, missing=missing.get((entry.region, entry.node, entry.cluster))) for entry in facts.identities
+            replace(
+                entry,
+                missing=missing.get((entry.region, entry.node, entry.cluster)),
+                withheld_namespace=withheld.get(entry.cluster, ""),
+            )
+            for entry in facts.identities
         ),
         health=facts.health.rows(),
         services=tuple(services),
         balance=tuple(balance),
-        gaps=(*facts.gaps, *reconnect_gaps, *clients.gaps, *kvstores.gaps, *service_gaps, *balance_gaps),
+        gaps=(*facts.gaps, *exports.gaps, *reconnect_gaps, *clients.gaps, *kvstores.gaps, *service_gaps, *balance_gaps),
         health_age=facts.health_age,
     )
 
@@ -289,12 +300,17 @@ def count_identities(
         yield IdentityCount(region, node, cluster, count, out_of_range[cluster])
 
 
-def missing_identities(plan: Plan, first: Listings, list_again: Callable[[], Listings]) -> Missing:
-    """Return the identities that each agent persistently lacks; no entry if it or the owning cluster is unreadable."""
-    missing = _compare(plan, first)
+def missing_identities(
+    plan: Plan, first: Listings, list_again: Callable[[], Listings], is_needed: IsNeeded = lambda *_: True
+) -> Missing:
+    """Return the identities that each agent persistently lacks; no entry if it or the owning cluster is unreadable.
+
+    `is_needed` is asked only about the namespaces of identities that an agent of another cluster lacks.
+    """
+    missing = _compare(plan, first, is_needed)
 
     def confirm() -> Missing:
-        now = _compare(plan, list_again())
+        now = _compare(plan, list_again(), is_needed)
         for key in [key for key, numbers in missing.items() if numbers]:
             before = missing.pop(key)
             if key in now:
@@ -306,7 +322,7 @@ def missing_identities(plan: Plan, first: Listings, list_again: Callable[[], Lis
     return missing
 
 
-def _compare(plan: Plan, listings: Listings) -> Missing:
+def _compare(plan: Plan, listings: Listings, is_needed: IsNeeded) -> Missing:
     """A cluster's identities are those that at least half of its own agents list: a single agent may be stale."""
     missing: Missing = {}
     for region in plan.regions:
@@ -317,7 +333,12 @@ def _compare(plan: Plan, listings: Listings) -> Missing:
         local = [numbers for agent, numbers in known.items() if agent[0] == region.name and numbers]
         votes = Counter(number for numbers in local for number in numbers)
         allocated = {number for number, agents in votes.items() if 2 * agents >= len(local)}
+        namespaces = {
+            item.number: item.namespace for listed in listings.values() for item in listed if item.cluster == cluster
+        }
         for agent, numbers in known.items():
             if local and numbers:
-                missing[*agent, cluster] = tuple(sorted(allocated - numbers))
+                is_local = agent[0] == region.name
+                absent = sorted(allocated - numbers)
+                missing[*agent, cluster] = tuple(n for n in absent if is_local or is_needed(region.name, namespaces[n]))
     return missing

@@ -218,3 +218,8 @@ def test_prints_policies_in_the_chosen_calico_group(manifest, options, version):
     assert {each["apiVersion"] for each in manifest("aws-calico", *options) if each["kind"] == "NetworkPolicy"} == {
         version
     }
+
+
+def test_probe_namespace_is_global_in_cluster_mesh(manifest):
+    (namespace,) = (each for each in manifest("azure-cilium") if each["kind"] == "Namespace")
+    assert namespace["metadata"]["annotations"] == {"clustermesh.cilium.io/global": "true"}

@@ -1,0 +1,61 @@
+"""Read which namespaces a cluster exports to Cluster Mesh (global namespaces, from Cilium 1.19)."""
+
+from dataclasses import dataclass, field
+from http import HTTPStatus
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError, suppress_status
+from meshproof.model.facts import Gap
+from meshproof.probes.observers.cilium.api import config_map
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_GLOBAL_NAMESPACE
+
+GLOBAL_BY_DEFAULT = "clustermesh-default-global-namespace"
+
+
+def is_global(cluster: Cluster, namespace: str) -> bool:
+    """Return whether the cluster exports the namespace's identities, endpoints and Services. Raises ApiError."""
+    annotations: dict[str, str] = {}
+    with suppress_status(HTTPStatus.NOT_FOUND):  # identities outlast their namespace
+        annotations = cluster.get(f"/api/v1/namespaces/{namespace}")["metadata"].get("annotations") or {}
+    value = annotations.get(CILIUM_GLOBAL_NAMESPACE) or config_map(cluster, CILIUM_CONFIG).get(
+        GLOBAL_BY_DEFAULT, "true"
+    )
+    return value.lower() == "true"
+
+
+@dataclass
+class NamespaceExports:
+    """Reads a namespace on demand, and once.
+
+    Attributes:
+        gaps: the namespaces that could not be read.
+    """
+
+    clusters: Clusters
+    gaps: list[Gap] = field(default_factory=list)
+    _global: dict[tuple[str, str], bool | None] = field(default_factory=dict)
+
+    def is_needed(self, region: str, namespace: str) -> bool:
+        """Return whether other clusters must have the identities of a namespace: it is global, or the database's."""
+        if not namespace:
+            return True
+        if (region, namespace) not in self._global:
+            self._global[region, namespace] = self._read(region, namespace)
+        return bool(self._global[region, namespace]) or namespace == self._database_namespace(region)
+
+    def withheld_database(self, region: str) -> str:
+        """Return the database's namespace if `is_needed` found that the region does not export it, or ""."""
+        namespace = self._database_namespace(region)
+        return namespace if self._global.get((region, namespace)) is False else ""
+
+    def _database_namespace(self, region: str) -> str:
+        return database_of(self.clusters.fleet.plan).namespace(region)
+
+    def _read(self, region: str, namespace: str) -> bool | None:
+        try:
+            return is_global(self.clusters.cluster(region), namespace)
+        except ProbeError as error:
+            self.gaps.append(Gap.of(region, f"whether namespace {namespace} is global", error, ("identities",)))
+            return None
