@@ -122,7 +122,7 @@ def _release_remarks(plan: Plan, components: Iterable[Component]) -> Iterator[st
         if name == "calico-node" and release >= IPIP_DEPRECATED and tunnels_by_bgp:
             yield (
                 f"{subject}: IP-in-IP between clusters needs BIRD to program the routes, which is deprecated, with "
-                "removal planned for 3.35: before that upgrade, route the pod CIDRs in the underlay and set ipipMode Never"
+                "removal planned for 3.35: before that, route the pod CIDRs in the underlay and set ipipMode Never"
             )
         if release > NEWEST_RELEASES[name]:
             yield "{} is newer than {}.{}, the newest release that meshproof knows".format(

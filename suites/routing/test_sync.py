@@ -23,6 +23,7 @@ from meshproof.model.measurements import format_groups
 from meshproof.model.plan import RegionPlan, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
 
+_OPT_IN = "annotate it with clustermesh.cilium.io/global=true"
 _MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
 _MISSED_DELETION = "the agent missed the deletion of the node"
 _MOVED = "the node was replaced or renumbered, and the agent missed the update"
@@ -151,8 +152,8 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
         elif item.missing:
             actual = f"identity {format_list(item.missing)} missing"
             cause = "the agent missed an update: policy on that node drops traffic of those workloads"
-            if item.withheld_namespace and names[item.cluster] != item.region:
-                cause = f"{item.withheld_namespace} is not a global namespace: annotate it with clustermesh.cilium.io/global=true"
+            if item.withheld_namespace and names[item.cluster].name != item.region:
+                cause = f"{item.withheld_namespace} is not a global namespace: {_OPT_IN}"
             deviations.append((key, (item.cluster, "all identities that the cluster's own agents list", actual, cause)))
     nodes = planned_nodes(plan, inventory)
     examined = 0
