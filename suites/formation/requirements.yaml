@@ -82,7 +82,8 @@ requirements:
         own region, verifying the certificate against the planned CA.
       met: >-
         The desired and the Ready pods both equal the region's planned replicas, and every request returns 200. A failed
-        first attempt is a remark.
+        first attempt is a remark. So is a setting that can keep CockroachDB from recovering: an ephemeral store,
+        `OrderedReady` with a readiness probe that needs quorum, or a liveness probe that is strict or needs quorum.
       violated: >-
         A region has another number of pods, a pod is not Ready, or a request and its repetition return another status,
         fail TLS verification or get no response.
@@ -155,7 +156,9 @@ requirements:
       observation: >-
         Reads the version of every node that was not replaced, and the database image of every StatefulSet and pod. No
         registry is queried.
-      met: All versions are equal. All images are equal and have a digest or a tag other than `latest`.
+      met: >-
+        All versions are equal. All images have the same digest or, without one, the same name and a tag other than
+        `latest`. Their registries may differ.
       violated: >-
         Versions or images differ, an image is not pinned, or a `cockroachdb/cockroach` tag lacks its leading `v`.
       inconclusive: Nodes, StatefulSets or pods could not be read, or a node that is not dead reports no version.

@@ -6,6 +6,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from itertools import combinations
 from math import ceil
+from urllib.parse import parse_qs, urlsplit
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import (
@@ -17,7 +18,7 @@ from meshproof.analysis.formation.members import (
     planned_members,
     pod_templates,
 )
-from meshproof.analysis.parsers.images import image_digest, image_tag
+from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
 from meshproof.model.facts import COCKROACHDB, Database, DisruptionBudget, NodeCapacity, Workloads
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -76,13 +77,38 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
             for each in database.health
             if each.first and each.status == HTTPStatus.OK
         ]
-        + [
-            f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
-            "restarts nodes that are merely overloaded, as after a failover: remove it, or make it lenient"
-            for each in workloads.stateful_sets
-            if database_of(plan).engine == COCKROACHDB and (each.liveness_timeout or LENIENT_S) < LENIENT_S
-        ],
+        + (list(_recovery_remarks(workloads)) if database_of(plan).engine == COCKROACHDB else []),
     )
+
+
+def _recovery_remarks(workloads: Workloads) -> Iterator[str]:
+    """Describe the settings with which CockroachDB runs now, but may not recover from an outage."""
+    for each in workloads.stateful_sets:
+        if (each.liveness_timeout or LENIENT_S) < LENIENT_S:
+            yield (
+                f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
+                "restarts nodes that are merely overloaded, as after a failover: remove it, or make it lenient"
+            )
+        if _needs_quorum(each.liveness_path):
+            yield (
+                f"{each.region}: the liveness probe of {each.name} requests {each.liveness_path}, so it restarts the "
+                "surviving nodes while quorum is lost: remove it, or request /health"
+            )
+        if each.pod_management == "OrderedReady" and each.replicas > 1 and _needs_quorum(each.readiness_path):
+            yield (
+                f"{each.region}: {each.name} has podManagementPolicy OrderedReady, so after a loss of quorum its first "
+                "pod may wait for pods that are not created until it is Ready: recreate the StatefulSet with Parallel"
+            )
+    for region, pods in grouped((pod.region, pod.name) for pod in workloads.pods if pod.ephemeral_store).items():
+        yield (
+            f"{region}: a store of {format_list(pods)} is lost with the pod, so recreating several pods can lose data: "
+            "put it on a persistent volume"
+        )
+
+
+def _needs_quorum(path: str) -> bool:
+    """With the parameter `ready`, the health endpoint fails on a node that cannot reach a majority."""
+    return parse_qs(urlsplit(path).query).get("ready", [""])[0].lower() in ("1", "t", "true")
 
 
 def _readiness_finding(
@@ -313,9 +339,14 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
         ObjectRef(sts.region, f"StatefulSet {sts.name}"): sts.image for sts in workloads.stateful_sets
     }
     images |= {PodRef(pod.region, pod.name): pod.image for pod in workloads.pods}
-    uses: Counter[str] = Counter(images.values())
+    uses = {
+        image: sum(is_same_image(image, each) for each in images.values()) for image in dict.fromkeys(images.values())
+    }
     # An invalid tag is never the reference, even if it is the most common.
-    reference = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
+    common = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
+    # A tag matches all of its digests, which must also match each other.
+    pinned = [image for image in uses if image_digest(image) and is_same_image(image, common)]
+    reference = max(pinned, key=uses.__getitem__, default=common)
     for image, users in grouped((image, user) for user, image in images.items()).items():
         subject = format_list(users)
         if not _has_valid_tag(image):
@@ -324,7 +355,7 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
             yield Finding(subject, f"image tag v{tag}", image, cause)
         elif image_tag(image) in ("", "latest") and not image_digest(image):
             yield Finding(subject, "a pinned image", image, "each pull may fetch a different version")
-        elif image != reference:
+        elif not is_same_image(image, reference):
             yield Finding(subject, f"image {reference}, as elsewhere", image)
 
 
