@@ -49,6 +49,7 @@ nav:
       - reference/environment.md
       - reference/support.md
       - reference/security.md
+      - reference/answers.md
       - reference/gate.md
       - reference/scope.md
       - reference/reports.md

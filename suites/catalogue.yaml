@@ -3,6 +3,34 @@
 # In the order of the report.
 areas: [addressing, underlay, routing, reachability, mtu, dns, formation, survival, policy, flows, tls, control_plane]
 
+# What every report answers first. See docs/reference/answers.md. The first essential requirement that is met gives the
+# key figure.
+questions:
+  routes:
+    title: Route exchange
+    essential: [NET-ROUTE-008, NET-ROUTE-006, NET-ROUTE-005, NET-ROUTE-019]
+    related: [NET-ROUTE]
+  pods:
+    title: Pod reachability
+    essential: [NET-POD-002, NET-POD-006]
+    related: [NET-POD-004, NET-POD-008, NET-POD-010, NET-POD-011, NET-POD-015, NET-POD-020, NET-POD-022, NET-POD-023]
+  mtu:
+    title: MTU and encapsulation
+    essential: [NET-MTU-001, NET-MTU-002, NET-MTU-003, NET-MTU-004, NET-MTU-006]
+    related: [NET-MTU]
+  dns:
+    title: Cross-cluster DNS
+    essential: [NET-DNS-006, NET-DNS-005]
+    related: [NET-DNS]
+  survival:
+    title: Quorum and survival
+    essential: [DB-SURV-001, DB-SURV-002, DB-SURV-005, DB-SURV-012, DB-FORM-001]
+    related: [DB-SURV, DB-FORM-002, DB-FORM-010, DB-FORM-011, DB-FORM-013, DB-FORM-014]
+  ports:
+    title: Only {ports}
+    essential: [NET-POL-011, NET-POL-007, NET-POL-005, NET-POL-012]
+    related: [NET-POL-013, NET-POL-014, NET-POL-015]
+
 # Former ids, which are never reused. The manual lists them, and error messages name their successors.
 merged:
   DB-FORM-012: DB-FORM-011

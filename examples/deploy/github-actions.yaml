@@ -63,7 +63,8 @@ jobs:
             printenv SIGNING_KEY_DATA >"$MESHPROOF_SIGNING_KEY"
           fi
           unset KUBECONFIG_DATA SIGNING_KEY_DATA
-          exec meshproof nightly prod.yaml --retain 14
+          # The job fails if one of these questions goes untested. Add survival if it may inject outages.
+          exec meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns,ports
 
       - name: Summarize
         id: summary

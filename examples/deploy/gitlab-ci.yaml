@@ -23,7 +23,8 @@ meshproof:
         echo >>"$SIGNING_KEY" # OpenSSH requires a final newline
         export MESHPROOF_SIGNING_KEY="$SIGNING_KEY"
       fi
-    - KUBECONFIG="$MESHPROOF_KUBECONFIG" meshproof nightly prod.yaml --retain 14
+    # The job fails if one of these questions goes untested. Add survival if it may inject outages.
+    - KUBECONFIG="$MESHPROOF_KUBECONFIG" meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns,ports
   after_script:
     - cp -RH reports/latest meshproof-run
   artifacts:

@@ -24,6 +24,12 @@ REPORT_OPTIONS = (
         help="Check only this requirement (NET-ADDR-005) or area (NET-ADDR). Repeatable.",
     ),
     click.Option(
+        ["--require-answers"],
+        metavar="QUESTION,...",
+        multiple=True,
+        help="Fail unless these are tested: routes, pods, mtu, dns, survival, ports.",
+    ),
+    click.Option(
         ["--rerun-failed"],
         metavar="[RUN]",
         is_flag=False,

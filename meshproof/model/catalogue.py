@@ -157,8 +157,25 @@ class FailureMode:
 
 
 @dataclass(frozen=True)
+class Question:
+    """A question that reports answer from the verdicts (docs/reference/answers.md).
+
+    Attributes:
+        name: as in `scope.include` ("routes").
+        title: "{ports}" stands for the database's declared ports.
+        essential: the ids that must be met for a yes, if they apply.
+        related: the other ids whose violation rules out a yes.
+    """
+
+    name: str
+    title: str
+    essential: tuple[str, ...]
+    related: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
 class Catalogue:
-    """All requirements in report order, and the failure modes by name.
+    """All requirements and questions in report order, and the failure modes by name.
 
     Attributes:
         merged: by former id, the requirement that now covers it.
@@ -169,6 +186,7 @@ class Catalogue:
     failure_modes: Mapping[str, FailureMode]
     merged: Mapping[str, str] = field(default_factory=dict)
     retired: Mapping[str, str] = field(default_factory=dict)
+    questions: tuple[Question, ...] = ()
 
     def describe_former(self, name: str) -> str | None:
         """Say what became of a former id, as in "was merged into NET-POD-002"; None for any other name."""
@@ -238,9 +256,25 @@ def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
             raise CatalogueError(f"{folder}/requirements.yaml: area: the suite {other.suite} has {other.area} too")
         requirements += area
     modes = index["failure_modes"]
-    return Catalogue(
-        tuple(_link(folders, requirements, modes)), modes, index.get("merged", {}), index.get("retired", {})
-    )
+    linked = tuple(_link(folders, requirements, modes))
+    with _error_context(f"{path}: questions"):
+        questions = tuple(_question(name, entry, linked) for name, entry in index.get("questions", {}).items())
+    return Catalogue(linked, modes, index.get("merged", {}), index.get("retired", {}), questions)
+
+
+def _question(name: str, entry: Any, requirements: Sequence[Requirement]) -> Question:
+    """Parse a question, and resolve the areas in `related` to ids."""
+    ids, areas = {item.id for item in requirements}, {item.area for item in requirements}
+    parsers: _Parsers = {
+        "title": _text,
+        "essential": partial(_names, known=ids),
+        "related": partial(_names, known=ids | areas),
+    }
+    with _error_context(name):
+        values = _fields(entry, parsers, ("title", "essential"))
+    essential, named = values["essential"], set(values.get("related", ()))
+    related = (item.id for item in requirements if {item.id, item.area} & named and item.id not in essential)
+    return Question(name, values["title"], essential, tuple(related))
 
 
 def _read_yaml(path: Path) -> Any:
@@ -355,7 +389,7 @@ _text = partial(_typed, str)
 _INDEX: _Parsers = {
     "areas": _names,
     "failure_modes": _failure_modes,
-    **dict.fromkeys(("merged", "retired"), partial(_typed, dict)),
+    **dict.fromkeys(("merged", "retired", "questions"), partial(_typed, dict)),
     "commands": lambda data: {name: _names(templates) for name, templates in _typed(dict, data).items()},
 }
 _AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}

@@ -740,7 +740,7 @@ class GateScope(Section):
     """Changes to the default scope: all that the file describes and that needs no opt-in. The most specific wins."""
 
     include: tuple[Word, ...] = setting(
-        "requirements or areas that must be verified even if they need an opt-in, or all",
+        "requirements, areas or questions that must be verified even if they need an opt-in, or all",
         default=(),
         example=["DB-SURV"],
     )

@@ -4,7 +4,7 @@ from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from meshproof.analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
-from meshproof.model.catalogue import Catalogue, Requirement
+from meshproof.model.catalogue import Catalogue, Question, Requirement
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
@@ -131,10 +131,11 @@ class RequirementResult:
 
 @dataclass(frozen=True)
 class RunResults:
-    """The results of all requirements, in catalogue order."""
+    """The results of all requirements, in catalogue order, and the questions that they answer."""
 
     rows: tuple[RequirementResult, ...]
     root_cause: RootCause | None = None
+    questions: tuple[Question, ...] = ()
 
     @property
     def counts(self) -> dict[str, int]:
@@ -201,7 +202,8 @@ def aggregate_results(
         for each in catalogue.requirements
     ]
     violated = [_as_violation(row, nodes) for row in rows if row.verdict is Outcome.VIOLATED]
-    return RunResults(tuple(_with_causes(row, violated, nodes) for row in rows), find_root_cause(violated))
+    linked = tuple(_with_causes(row, violated, nodes) for row in rows)
+    return RunResults(linked, find_root_cause(violated), catalogue.questions)
 
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:

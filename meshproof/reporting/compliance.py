@@ -38,6 +38,7 @@ from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Outcome
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import confirm_command
 from meshproof.reporting.gate import Gate
@@ -136,6 +137,7 @@ def _data(report: Report) -> dict[str, Any]:
     return {
         "schema_version": 1,
         "summary": report.headline,
+        "answers": answer_questions(gate.results, fleet.plan) if fleet else (),
         "run": {
             "id": run.id,
             "start": run.started.isoformat(timespec="seconds"),

@@ -48,10 +48,13 @@ class Gate:
         requirement = row.requirement
         if row.verdict is Outcome.NOT_APPLICABLE:
             return False
+        questions = (each.name for each in self.results.questions if requirement.id in each.essential)
+        names = (requirement.id, *questions, requirement.area, ALL)
         if self.requested:
             by_area = requirement.area in self.requested and requirement.id not in self.scope.exclude
-            return by_area or requirement.id in self.requested
-        for name in (requirement.id, requirement.area, ALL):
+            required = not row.opt_in or any(name in self.scope.include for name in names)
+            return (by_area and required) or requirement.id in self.requested
+        for name in names:
             if name in self.scope.include + self.scope.exclude:
                 return name in self.scope.include
         return not self.filters if row.verdict is Outcome.NOT_COVERED else not row.opt_in

@@ -1,9 +1,11 @@
 """The content of compliance.json, from which every other report is rendered. `make schema` publishes its schema."""
 
 import json
+import textwrap
 from collections import Counter
 from collections.abc import Iterable
 from datetime import date, datetime
+from enum import Enum
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
@@ -20,6 +22,8 @@ from meshproof.model.verdict import Finding, Outcome
 from meshproof.storage.evidence import EvidenceRecord
 
 SCHEMA_FILE = Path(__file__).parents[2] / "docs/reference/compliance.schema.json"
+
+_SHORTEST_FIGURE = 20  # characters; fewer say nothing
 
 Timestamp = Annotated[AwareDatetime, PlainSerializer(lambda time: datetime.isoformat(time, timespec="seconds"))]
 Counts = Annotated[dict[str, int], Field(description="Requirements per verdict, including zeros.")]
@@ -155,6 +159,40 @@ class RequirementEntry(_Model):
         return self.verdict is Outcome.INCONCLUSIVE and not self.ended
 
 
+class Answer(str, Enum):
+    """The answer to a question."""
+
+    YES = "yes"
+    NO = "no"
+    PARTLY = "partly"
+    NOT_TESTED = "not-tested"
+
+    @property
+    def label(self) -> str:
+        """The words that reports show."""
+        return self.value.replace("-", " ")
+
+
+class AnswerEntry(_Model):
+    """The answer to one question of the catalogue."""
+
+    question: str = Field(description="Its name, as in scope.include.")
+    title: str
+    answer: Answer
+    figure: str = Field(description="The key figure: what `requirement` measured. Empty if nothing was decided.")
+    step: str = Field(description="The next step towards a yes; empty for a yes.")
+    requirement: str | None = Field(description="The source of the figure, or else the first undecided requirement.")
+    unmet: tuple[str, ...] = Field(description="The requirements that prevent a yes.")
+
+    def brief_figure(self, limit: int) -> str:
+        """Return the figure in at most `limit` characters. A measurement first loses its details in parentheses."""
+        brief = self.figure if self.answer is Answer.NO else self.figure.partition(" (")[0]
+        for text in (self.figure, brief):
+            if len(text) <= limit:
+                return text
+        return textwrap.shorten(self.figure, limit, placeholder=" ...") if limit >= _SHORTEST_FIGURE else ""
+
+
 class RootCauseEntry(_Model):
     """The violation to fix first."""
 
@@ -221,6 +259,7 @@ class Compliance(_Model):
 
     schema_version: Literal[1]
     summary: str = Field(description="The gate result and the coverage, in one line.")
+    answers: tuple[AnswerEntry, ...] = ()
     run: RunInfo
     gate: GateInfo
     waivers: tuple[WaiverEntry, ...]
@@ -246,6 +285,16 @@ class Compliance(_Model):
     def has_results(self) -> bool:
         """Whether any check ended. None does after a failed setup or an empty selection."""
         return any(row.ended for row in self.requirements)
+
+    @property
+    def passed(self) -> bool:
+        """Whether the gate passed."""
+        return self.gate.result in ("PASSED", "INCOMPLETE")
+
+    @property
+    def cause_label(self) -> str:
+        """The heading of `root_cause`. A run that passed has no failure to explain, only a violated SHOULD."""
+        return "Advisory" if self.passed else "Root cause"
 
     @property
     def consequences(self) -> list[RequirementEntry]:

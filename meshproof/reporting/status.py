@@ -13,6 +13,9 @@ Status = Literal["passed", "failed", "broken", "skipped"]
 GATE_CASE = "The run completes and passes the gate."
 """The name of the extra test case that reports `gate_error`."""
 
+FIGURE_LENGTH = 110
+"""Characters of an answer's key figure. compliance.json has the complete text."""
+
 _STATUSES: dict[Outcome, Status] = {Outcome.MET: "passed", Outcome.VIOLATED: "failed", Outcome.INCONCLUSIVE: "broken"}
 
 
@@ -43,10 +46,13 @@ def gate_error(compliance: Compliance) -> str | None:
 
 
 def run_properties(compliance: Compliance) -> dict[str, str]:
-    """Return the result, the diagnosis, the waivers and the header as unescaped values by label."""
+    """Return the result, the answers, the diagnosis, the waivers and the header as unescaped values by label."""
     properties = {"Result": compliance.summary}
+    for each in compliance.answers:
+        details = "; ".join(filter(None, (each.brief_figure(FIGURE_LENGTH), each.step)))
+        properties[each.title] = f"{each.answer.label}: {details}"
     if cause := compliance.root_cause:
-        properties["Root cause"] = f"{cause.observed} ({cause.requirement})"
+        properties[compliance.cause_label] = f"{cause.observed} ({cause.requirement})"
     for number, each in enumerate(compliance.contradictions, start=1):
         properties[f"Contradiction {number}"] = f"{each.subject}: {each.control}, but {each.data}"
     for number, waiver in enumerate(compliance.waivers, start=1):

@@ -1,13 +1,13 @@
 """Terminal output: the summary of a run, and the failure message of a check."""
 
 import textwrap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.gate import EXCLUSIONS_LINE, WAIVER_LINE
-from meshproof.reporting.model import Compliance, format_counts
+from meshproof.reporting.model import Answer, AnswerEntry, Compliance, format_counts
 
 # Limits for terminal output. compliance.json and the evidence files are complete.
 SCREEN_ROWS = 20
@@ -16,19 +16,22 @@ SHOWN_FINDINGS = 8
 
 _INDENT = 14
 _COLOURS = {"PASSED": "green", "INCOMPLETE": "yellow", "INTERRUPTED": "yellow", "FAILED": "red"}
+_ANSWER_COLOURS = {Answer.YES: "green", Answer.NO: "red", Answer.PARTLY: "yellow", Answer.NOT_TESTED: "yellow"}
+_ANSWER_LABELS = {answer: answer.label for answer in Answer}
 
 
 class _Field(NamedTuple):
     """A label and its items.
 
     Attributes:
-        rows: the limit for each item; 0 for commands and paths, which are neither wrapped nor shortened.
+        rows: the limit for each item; 0 for commands and paths, which are neither wrapped nor shortened; None for
+            advice, which is wrapped but never shortened.
         priority: fields that do not fit on the last screen are printed above it, the highest number first.
     """
 
     label: str
     items: Sequence[str]
-    rows: int = 1
+    rows: int | None = 1
     priority: int = 0
     colour: str = "bold"
 
@@ -36,7 +39,7 @@ class _Field(NamedTuple):
 def format_summary(
     compliance: Compliance, report: str, rerun: str, width: int, markup: Callable[..., str]
 ) -> list[str]:
-    """Return the lines that end a run. The result and all that follows it fit in `SCREEN_ROWS`.
+    """Return the lines that end a run: the answers, then the result. That and all that follows fit in `SCREEN_ROWS`.
 
     Args:
         compliance: the results.
@@ -56,7 +59,7 @@ def format_summary(
         *_diagnosis(compliance),
         *_coverage(compliance),
         _Field("Left behind", compliance.run.left_behind or ["nothing"] * (result == "INTERRUPTED"), 0, 0, "yellow"),
-        _Field("Rerun", [rerun] if rerun else [], 0, 2),
+        _Field("Rerun", [rerun] if rerun and not compliance.passed else [], 0, 2),
         _Field("Report", [report], 0),
     ]
     rendered = [list(_render(field, width)) for field in fields]
@@ -69,7 +72,36 @@ def format_summary(
             above += map("".join, rendered[index])
             rendered[index] = []
     title = [markup(line, bold=True, **{_COLOURS[result]: True}) for line in headline]
-    return [*above, "", *origin, *title, *("".join(row) for rows in rendered for row in rows)]
+    answers = list(format_answers(compliance.answers, width, markup)) if compliance.has_results else []
+    lead = ["", *answers, *[""] * bool(above)] if answers else []
+    return [*lead, *above, "", *origin, *title, *("".join(row) for rows in rendered for row in rows)]
+
+
+def format_answers(
+    answers: Sequence[AnswerEntry],
+    width: int,
+    markup: Callable[..., str],
+    labels: Mapping[Answer, str] = _ANSWER_LABELS,
+) -> Iterator[str]:
+    """Yield one line per answer. The figure is shortened to fit `width`; the step is wrapped if it alone does not.
+
+    Args:
+        answers: in display order.
+        width: of the terminal, in columns.
+        markup: as for `format_summary`.
+        labels: the words for each answer.
+    """
+    titles = max((len(each.title) for each in answers), default=0) + 2
+    words = max((len(labels[each.answer]) for each in answers), default=0) + 2
+    room = width - titles - words
+    for each in answers:
+        step = escape_controls(each.step)
+        printable = each.model_copy(update={"figure": escape_controls(each.figure)})
+        figure = printable.brief_figure(room - len(step and f"; {step}"))
+        first, *rest = textwrap.wrap("; ".join(filter(None, (figure, step))), room, break_on_hyphens=False) or [""]
+        word = markup(labels[each.answer].ljust(words if first else 0), **{_ANSWER_COLOURS[each.answer]: True})
+        yield f"{markup(each.title.ljust(titles), bold=True)}{word}{first}"
+        yield from (" " * (titles + words) + text for text in rest)
 
 
 def _render(field: _Field, width: int) -> Iterator[tuple[str, str]]:
@@ -79,7 +111,7 @@ def _render(field: _Field, width: int) -> Iterator[tuple[str, str]]:
         items[SHOWN_ITEMS - 1 :] = [f"and {len(items) - SHOWN_ITEMS + 1} more"]
     wrapper = textwrap.TextWrapper(width - _INDENT, max_lines=field.rows, placeholder=" ...", break_on_hyphens=False)
     for item in map(escape_controls, items):  # findings quote logs and responses from the clusters
-        for text in wrapper.wrap(item) if field.rows else [item]:
+        for text in [item] if field.rows == 0 else wrapper.wrap(item):
             yield label.ljust(_INDENT), text
             label = ""
 
@@ -103,18 +135,20 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
         return
     row, effects = compliance.requirement(cause.requirement), compliance.consequences
     tolerated = "" if row.id in compliance.gate.blocking else " (does not fail the gate)"
-    yield _Field("Root cause", [cause.observed], 3, 0, "red")
+    colour = "yellow" if compliance.passed else "red"
+    yield _Field(compliance.cause_label, [cause.observed], 3, 0, colour)
     yield _Field("  violates", [f"{row.id}{tolerated}, layer {cause.layer.label}"])
-    yield _Field("  likely", [cause.text] if cause.text != cause.observed else [], 2, 1)
+    yield _Field("  likely", [cause.text] if cause.text != cause.observed else [], None, 1)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
-    yield _Field("  confirm" if row.confirm else "  run again", (row.confirm or row.repeat).splitlines()[:1], 0)
-    yield _Field("  remedy", [cause.remedy], 4, 1)
+    command = row.confirm or ("" if compliance.passed else row.repeat)
+    yield _Field("  confirm" if row.confirm else "  run again", command.splitlines()[:1], 0)
+    yield _Field("  remedy", [cause.remedy], None, 1)
     if effects:
         areas = [area.name for area in compliance.areas if any(each.area == area.id for each in effects)]
         where = format_list(areas) if len(areas) <= 2 else f"{areas[0]} and {len(areas) - 1} other areas"
         yield _Field("  explains", [f"{format_counts(each.verdict for each in effects)}, in {where}"])
     others = [f"{each.reason} ({each.id})" for each in compliance.unexplained(Outcome.VIOLATED)]
-    yield _Field("Also violated", others, 2, 1, "red")
+    yield _Field("Also violated", others, 2, 1, colour)
     contradictions = [f"{each.subject}: {each.control}, but {each.data}" for each in compliance.contradictions]
     yield _Field("Contradiction", contradictions, 2, 3, "red")
 

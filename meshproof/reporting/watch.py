@@ -44,7 +44,7 @@ def watch_gate(
         verdict, applied = apply_waivers(requirement, remedied, waivers, today)
         checks.append(replace(_result(requirement, verdict), evidence=evidence, waivers=applied))
     selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]
-    verified = replace(catalogue, requirements=catalogue.select(verdicts))
+    verified = replace(catalogue, requirements=catalogue.select(verdicts), questions=())
     results = aggregate_results(verified, selected, checks, lost={}, fleet=fleet, narrowed=False)
     return Gate(results, "must", GateScope(), waivers, today)
 

@@ -144,12 +144,13 @@ def check_gate(environment: Environment) -> Iterator[Problem]:
     requirements = catalogue.requirements
     ids = {requirement.id for requirement in requirements}
     known = {ALL, *ids, *(requirement.area for requirement in requirements)}
+    allowed = {"include": known | {each.name for each in catalogue.questions}, "exclude": known | EXPECTED_KEYS}
     for key, names in (("include", scope.include), ("exclude", scope.exclude)):
         for index, name in enumerate(names):
             if former := catalogue.describe_former(name):
                 yield Problem(("scope", key, index), former, catalogue.merged.get(name, "no entry for it"), name)
-            elif name not in (known | EXPECTED_KEYS if key == "exclude" else known):
-                advice = f"a requirement id, an area or {ALL}{did_you_mean(name, known)}"
+            elif name not in allowed[key]:
+                advice = f"a requirement id, an area or {ALL}{did_you_mean(name, allowed[key])}"
                 yield Problem(("scope", key, index), "is not in the requirement catalogue", advice, name)
             elif key == "exclude" and name in scope.include:
                 yield Problem(("scope", key, index), "is also in scope.include", "each entry in one list only", name)

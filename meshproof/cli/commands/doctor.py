@@ -5,7 +5,7 @@ import shlex
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list
+from meshproof.model.plan import Plan
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
@@ -32,8 +33,11 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import extras_for, has_extra, missing_extra
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.providers.attach import AttachProvider
-from meshproof.reporting.aggregation import RequirementResult
+from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.gate import Gate
+from meshproof.reporting.model import Answer, AnswerEntry
+from meshproof.reporting.terminal import format_answers
 
 _HEADINGS = {
     "tested": "Would be tested",
@@ -41,6 +45,8 @@ _HEADINGS = {
     "not-tested": "Would not be tested",
     "not-applicable": "Not applicable",
 }
+_PREDICTIONS = {Answer.YES: "tested", Answer.PARTLY: "partly", Answer.NOT_TESTED: "not-tested"}
+_WIDTH = 120
 _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 
 
@@ -71,10 +77,13 @@ def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool
     if local := list(_check_file(environment, gate)):
         diagnostics[str(file)] = local
     failed = any(each.level == "error" for group in diagnostics.values() for each in group)
+    answers = predict_answers(results, fleet.plan)
     if as_json:
         added = [{"name": str(tier), "grants": tier.grants, "adds": ids} for tier, ids in tiers.items()]
-        click.echo(json.dumps(_as_data(diagnostics, gate) | {"tier": str(fleet.tier), "tiers": added}, indent=2))
+        data = _as_data(diagnostics, gate, answers) | {"tier": str(fleet.tier), "tiers": added}
+        click.echo(json.dumps(data, indent=2))
     else:
+        click.echo("\n".join(_format_answers(answers)))
         click.echo("\n".join([*_format_diagnostics(diagnostics), *_format_tiers(tiers, fleet.tier)]))
         click.echo("\n".join([*_format_coverage(gate, verbose), _summary(gate, failed)]))
     return ProvisionError.exit_code if failed else gate.exit_code
@@ -155,7 +164,28 @@ def _prediction(row: RequirementResult) -> tuple[str, str]:
     return "not-applicable" if row.verdict is Outcome.NOT_APPLICABLE else "not-tested", row.reason
 
 
-def _as_data(diagnostics: Mapping[str, Sequence[Diagnostic]], gate: Gate) -> dict[str, object]:
+def predict_answers(results: RunResults, plan: Plan) -> tuple[AnswerEntry, ...]:
+    """Return the answers of a run without a violation. What depends on its observations is not promised."""
+    rows = tuple(
+        replace(row, verdict=Outcome.NOT_TESTED, reason="; ".join(row.remarks)) if row.remarks else row
+        for row in results.rows
+    )
+    return answer_questions(replace(results, rows=rows), plan)
+
+
+def _format_answers(answers: Sequence[AnswerEntry]) -> Iterator[str]:
+    def markup(text: str, bold: bool = False, **colours: bool) -> str:
+        return click.style(text, bold=bold, fg=next(iter(colours), None))
+
+    labels = {answer: word.replace("-", " ") for answer, word in _PREDICTIONS.items()}
+    yield click.style("What a run would test:", bold=True)
+    yield from (f"  {line}" for line in format_answers(answers, _WIDTH - 2, markup, labels))
+    yield ""
+
+
+def _as_data(
+    diagnostics: Mapping[str, Sequence[Diagnostic]], gate: Gate, answers: Sequence[AnswerEntry]
+) -> dict[str, object]:
     requirements = []
     for row in gate.results.rows:
         prediction, reason = _prediction(row)
@@ -163,7 +193,10 @@ def _as_data(diagnostics: Mapping[str, Sequence[Diagnostic]], gate: Gate) -> dic
             {"id": row.requirement.id, "prediction": prediction, "reason": reason, "fails_gate": gate.blocks(row)}
         )
     listed = [{"subject": subject, **asdict(each)} for subject, group in diagnostics.items() for each in group]
-    return {"diagnostics": listed, "requirements": requirements}
+    questions = [
+        {"name": each.question, "prediction": _PREDICTIONS[each.answer], "step": each.step} for each in answers
+    ]
+    return {"questions": questions, "diagnostics": listed, "requirements": requirements}
 
 
 def _format_diagnostics(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> Iterator[str]:

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import click
 
@@ -32,6 +32,8 @@ from meshproof.provision.environment.policy_checks import check_declared_flow
 from meshproof.provision.errors import ProvisionError
 
 _EXIT_CODES = {Outcome.MET: 0, Outcome.VIOLATED: 1, Outcome.INCONCLUSIVE: 11}
+_OBSERVATIONS = {Outcome.MET: "connected", Outcome.VIOLATED: "not connected"}
+"""Shown instead of a verdict if the user stated no intent: a denial may well be correct."""
 
 
 @click.command()
@@ -39,18 +41,19 @@ _EXIT_CODES = {Outcome.MET: 0, Outcome.VIOLATED: 1, Outcome.INCONCLUSIVE: 11}
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO:PORT")
 @click.option("--protocol", type=click.Choice(["tcp", "udp"]), default="tcp", help="The transport protocol.")
-@click.option("--expect", type=click.Choice(["open", "closed"]), default="open", help="The intended result.")
-def probe(file: Path, source: str, target: str, **options: Any) -> int:
+@click.option("--expect", type=click.Choice(["open", "closed"]), help="The intended result, for a verdict.")
+def probe(file: Path, source: str, target: str, expect: Literal["open", "closed"] | None, **options: Any) -> int:
     """Test one connection in the clusters of FILE, and name the layer in which it fails.
 
     FROM is ROLE, namespace/NAME or REGION. TO is ROLE, service/NAMESPACE/NAME, a DNS name or an IPv4 address. @REGION
-    limits a role, namespace or Service to one region. Exits with 1 if the result is not as expected, or 11 if unknown.
+    limits a role, namespace or Service to one region. Exits with 1 if the result is not as expected (by default, open),
+    or 11 if it is unknown.
     """
     environment = load_environment(file)
     host, _, port = target.rpartition(":")
     if not (port.isdecimal() and 0 < int(port) <= LAST_PORT):
         raise click.UsageError(f"{target}: expected TO:PORT with a port from 1 to {LAST_PORT}, like api:443")
-    flow = DeclaredFlow("probe", source, host, int(port), **options)
+    flow = DeclaredFlow("probe", source, host, int(port), expect=expect or "open", **options)
     for problem in check_declared_flow(environment, flow):
         raise ProvisionError(problem.render(file))
     fleet = connect_existing(environment)
@@ -67,7 +70,8 @@ def probe(file: Path, source: str, target: str, **options: Any) -> int:
     for gap in policies.gaps[:1]:
         click.echo(escape_controls(redact(f"Warning: network policy was not fully read: {gap.error}")), err=True)
     for each in verdicts:
-        click.echo(escape_controls(redact(f"{each.region}: {each.outcome.value}: {each.observed}")))
+        result = each.outcome.value if expect else _OBSERVATIONS.get(each.outcome, each.outcome.value)
+        click.echo(escape_controls(redact(f"{each.region}: {result}: {each.observed}")))
     return _EXIT_CODES[worst_outcome(each.outcome for each in verdicts)]
 
 

@@ -60,7 +60,7 @@ def _configuration(compliance: Compliance) -> dict[str, Any]:
     # The result is in the title, because Allure shows 100% however many requirements are skipped.
     replay, result = " (replay)" if compliance.run.replay_of else "", compliance.gate.result
     counts = compliance.gate.coverage
-    cause = f"; root cause {compliance.root_cause.requirement}" if compliance.root_cause else ""
+    cause = f"; {compliance.cause_label.lower()} {compliance.root_cause.requirement}" if compliance.root_cause else ""
     options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "status,asc"}
     return {
         "name": f"{compliance.environment.name}{replay} {result}: {counts}{cause}",

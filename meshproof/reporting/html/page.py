@@ -27,7 +27,7 @@ from meshproof.reporting.html.outages import FAILOVER, OutageRow, outage_rows
 from meshproof.reporting.html.policy import access_rows, database_ports
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, RequirementEntry, format_counts
-from meshproof.reporting.status import header_fields
+from meshproof.reporting.status import FIGURE_LENGTH, header_fields
 
 TEMPLATES = Path(__file__).parents[1] / "templates/html"
 
@@ -55,6 +55,7 @@ def render_html(run: FinishedRun) -> str:
         **dict(run.compliance),
         **_measurements(run),
         compliance=run.compliance,
+        figure_length=FIGURE_LENGTH,
         header=header_fields(run.compliance),
         by_id={row.id: row for row in run.compliance.requirements},
         Outcome=Outcome,
@@ -101,9 +102,9 @@ def _environment() -> Environment:
     return environment
 
 
-def _prose(text: str, limit: int = MAX_TEXT) -> Markup:
-    """Shorten and escape text, and mark up its `code spans`."""
-    escaped = str(escape(text if len(text) <= limit else f"{text[:limit]}…"))
+def _prose(text: str, limit: int | None = MAX_TEXT) -> Markup:
+    """Shorten text unless `limit` is None, escape it, and mark up its `code spans`."""
+    escaped = str(escape(text if limit is None or len(text) <= limit else f"{text[:limit]}…"))
     return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", escaped))  # noqa: S704 - escaped above
 
 

@@ -54,11 +54,11 @@ def test_open(probe):
 
 
 def test_dns(probe):
-    assert "violated: DNS: 172.20.0.10 returns no address" in probe(SOURCE, "missing.us-east-2:80")[1]
+    assert "not connected: DNS: 172.20.0.10 returns no address" in probe(SOURCE, "missing.us-east-2:80")[1]
 
 
 def test_listener(probe):
-    assert "violated: listener: nothing listens" in probe(EAST, f"service/kube-system/kube-dns@{OTHER}:9153")[1]
+    assert "not connected: listener: nothing listens" in probe(EAST, f"service/kube-system/kube-dns@{OTHER}:9153")[1]
 
 
 @pytest.mark.changes_lab
@@ -66,14 +66,14 @@ def test_listener(probe):
 def test_route(probe, control, route):
     address = control.get(OTHER, f"/api/v1/namespaces/{OTHER}/pods/cockroachdb-0")["status"]["podIP"]
     code, output = probe(SOURCE, TARGET, steps=[ip_add(f"{EAST}/node-2", "route", route.format(address))])
-    assert (code, "violated: route: " in output) == (1, True), output
+    assert (code, "not connected: route: " in output) == (1, True), output
 
 
 @pytest.mark.changes_lab
 def test_tunnel(probe, lab):
     source, target = (LabAccess(lab).topology.region(name).nodes[1] for name in (EAST, OTHER))
     step = drop_on_node(target, f"ip saddr {source.address} ip protocol 4", "prerouting")
-    assert "violated: tunnel: " in probe(SOURCE, TARGET, steps=[step])[1]
+    assert "not connected: tunnel: " in probe(SOURCE, TARGET, steps=[step])[1]
 
 
 def test_policy_rule_from_a_look_alike(probe, lab, control, tmp_path):
@@ -83,5 +83,5 @@ def test_policy_rule_from_a_look_alike(probe, lab, control, tmp_path):
     (file := tmp_path / "env.yaml").write_text(yaml.safe_dump(document))
     step = Create(OTHER, "/apis/crd.projectcalico.org/v1/globalnetworkpolicies", DENY)
     output = probe(f"store@{EAST}", f"demo@{OTHER}:80", steps=[step], file=file)[1]
-    assert "violated: policy rule: policy denies it (ingress: rule gnp/no-demo/ingress/0" in output
+    assert "not connected: policy rule: policy denies it (ingress: rule gnp/no-demo/ingress/0" in output
     assert "look-alike pod" in output

@@ -3,8 +3,13 @@
 import pytest
 
 from meshproof.model.catalogue import load_catalogue
-from meshproof.reporting.terminal import format_summary
+from meshproof.reporting.model import Answer, AnswerEntry
+from meshproof.reporting.terminal import format_answers, format_summary
 from tests.unit.reporting.html_samples import finished_run
+
+
+def plain(text, **_):
+    return text
 
 
 @pytest.mark.parametrize("width", [80, 120])
@@ -14,7 +19,7 @@ def test_the_answer_takes_at_most_20_rows(tmp_path, width):
     lines = format_summary(
         compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", width, lambda text, **_: text
     )
-    answer = lines[lines.index("") + 1 :]
+    answer = lines[len(lines) - lines[::-1].index("") :]
     assert sum(-(-len(line) // width) for line in answer) <= 20
     pytest.LineMatcher(answer).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  explains *", "Report *"])
     assert any(line.startswith("Also violated") for line in lines)
@@ -33,3 +38,46 @@ def test_says_what_decided_the_gate_if_the_root_cause_did_not(tmp_path, result, 
     gate = compliance.gate.model_copy(update={"result": result, "blocking": blocking})
     lines = format_summary(compliance.model_copy(update={"gate": gate}), "report", "", 120, lambda text, **_: text)
     assert [line for line in lines if line.startswith("Gate")] == expected
+
+
+def test_the_answers_come_first(tmp_path):
+    compliance = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"}).compliance
+    assert format_summary(compliance, "report", "", 120, plain)[:8] == [
+        "",
+        "Route exchange         yes  fine",
+        "Pod reachability       yes  fine",
+        "MTU and encapsulation  yes  fine",
+        "Cross-cluster DNS      no   NXDOMAIN; fix NET-DNS-006",
+        "Quorum and survival    yes  fine",
+        "Only 26257/8080        yes  fine",
+        "",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("width", "expected"),
+    [
+        (80, ["MTU  partly  24/24 paths conform (MTU 1450); needs the tier node-access"]),
+        (60, ["MTU  partly  24/24 paths conform; needs the tier node-access"]),
+        (30, ["MTU  partly  needs the tier", "             node-access"]),
+    ],
+)
+def test_the_figure_gives_way_to_the_step(width, expected):
+    texts = {"title": "MTU", "figure": "24/24 paths conform (MTU 1450)", "step": "needs the tier node-access"}
+    answer = AnswerEntry(question="mtu", answer=Answer.PARTLY, requirement=None, unmet=(), **texts)
+    assert list(format_answers([answer], width, plain)) == expected
+
+
+def test_a_run_that_passes_has_no_root_cause_and_nothing_to_rerun(tmp_path):
+    compliance = finished_run(tmp_path, {"NET-ROUTE-004": "one route reflector"}).compliance
+    lines = format_summary(compliance, "report", "meshproof run prod.yaml --rerun-failed", 120, plain)
+    assert "Advisory      one route reflector" in lines
+    assert [line for line in lines if line.startswith(("Root cause", "Rerun", "  run again"))] == []
+
+
+@pytest.mark.parametrize("field", ["text", "remedy"])
+def test_advice_is_never_cut_off(tmp_path, field):
+    advice = "Set this field. " * 60 + "Then restart."
+    compliance = finished_run(tmp_path, {"NET-ROUTE-008": "no route"}).compliance
+    compliance = compliance.model_copy(update={"root_cause": compliance.root_cause.model_copy(update={field: advice})})
+    assert advice in " ".join(" ".join(format_summary(compliance, "report", "", 80, plain)).split())

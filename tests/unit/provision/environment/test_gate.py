@@ -28,10 +28,16 @@ def test_scope_and_waivers_are_part_of_the_plan(tmp_path):
     assert plan.waivers == (Waiver("NET-ROUTE-004", "cluster east", "on order", "Network Team", date(2027, 3, 31)),)
 
 
+def test_the_scope_can_include_a_question(tmp_path):
+    assert load(tmp_path, "scope: {include: [routes]}").plan().scope.include == ("routes",)
+
+
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
         ("[DB-SURV]", "[DB-SURVE]", "did you mean 'DB-SURV'"),
+        ("[DB-SURV]", "[route]", "did you mean 'routes'"),
+        ("[DB-SURV-008]", "[routes]", "scope.exclude[0] is not in the requirement catalogue"),
         ("[DB-SURV-008]", "[DB-SURV]", "is also in scope.include"),
         ("NET-ROUTE-004", "NET-ROUTE", "waivers[0].requirement is not a requirement"),
         ("NET-ROUTE-004", "NET-ROUTE-009", "waivers[0].requirement was merged into NET-ROUTE-008"),
