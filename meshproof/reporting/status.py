@@ -48,9 +48,9 @@ def gate_error(compliance: Compliance) -> str | None:
 def run_properties(compliance: Compliance) -> dict[str, str]:
     """Return the result, the answers, the diagnosis, the waivers and the header as unescaped values by label."""
     properties = {"Result": compliance.summary}
-    for each in compliance.answers:
-        details = "; ".join(filter(None, (each.brief_figure(FIGURE_LENGTH), each.step)))
-        properties[each.title] = f"{each.answer.label}: {details}"
+    for entry in compliance.answers:
+        details = "; ".join(filter(None, (entry.brief_figure(FIGURE_LENGTH), entry.step)))
+        properties[entry.title] = f"{entry.answer.label}: {details}"
     if cause := compliance.root_cause:
         properties[compliance.cause_label] = f"{cause.observed} ({cause.requirement})"
     for number, each in enumerate(compliance.contradictions, start=1):
