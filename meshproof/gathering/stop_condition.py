@@ -4,6 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 
@@ -34,27 +35,50 @@ Symptoms = Mapping[str, bool | None]
 """By description, whether a symptom is present; None if that could not be observed."""
 
 
-class StopCondition:
-    """Trips on a symptom that was absent earlier, and then stays for as long as the RTO.
+@dataclass
+class _Episode:
+    """A period in which a symptom prevails. In seconds; `observed` is the monotonic time of the last poll."""
 
-    A poll that cannot observe it neither trips nor resets the condition: a degraded database answers only at times.
+    observed: float
+    present: float = 0
+    absent: float = 0
+
+    def add(self, now: float, *, present: bool) -> None:
+        """Attribute the time since the last observation to this one."""
+        if present:
+            self.present += now - self.observed
+        else:
+            self.absent += now - self.observed
+        self.observed = now
+
+
+class StopCondition:
+    """Trips on a symptom that was absent earlier, once it has been present for the RTO longer than absent.
+
+    One good poll does not reset the condition, and neither does one that cannot observe the symptom: a degraded
+    database answers at times.
     """
 
     def __init__(self, plan: Plan) -> None:
         self._limit = max(plan.budgets.rto, MIN_DURATION).total_seconds()
         self._seen_absent: set[str] = set()
-        self._present_since: dict[str, float] = {}
+        self._episodes: dict[str, _Episode] = {}
 
     def evaluate(self, symptoms: Symptoms, now: float) -> str:
         """Add a poll at `now` (s, monotonic). Return the reason to stop, or ""."""
         for name, present in symptoms.items():
             if present is False:
                 self._seen_absent.add(name)
-                self._present_since.pop(name, None)
             elif present and name in self._seen_absent:
-                duration = now - self._present_since.setdefault(name, now)
-                if duration >= self._limit:
-                    return f"{name} for {duration:.0f} s"
+                self._episodes.setdefault(name, _Episode(observed=now))
+            if present is None or not (episode := self._episodes.get(name)):
+                continue
+            episode.add(now, present=present)
+            if episode.absent > episode.present:
+                del self._episodes[name]
+            elif episode.present - episode.absent >= self._limit:
+                total = f" of {episode.present + episode.absent:.0f} s" if episode.absent else ""
+                return f"{name} for {episode.present:.0f} s{total}"
         return ""
 
 
@@ -155,11 +179,21 @@ class DatabaseWatch:
     def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet]) -> None:
         """Start, unless there is no database or the run only reads. `probe_set` returns the current probe pods."""
         if {Capability.DATABASE_WORKLOAD, Capability.PROBE_PODS} <= fleet.effective_capabilities:
-            threading.Thread(target=self._watch, args=(fleet, probe_set), name="stop-condition", daemon=True).start()
+            threading.Thread(
+                target=self._watch_or_refuse, args=(fleet, probe_set), name="stop-condition", daemon=True
+            ).start()
 
     def stop(self) -> None:
         """End the watch, without waiting for a poll that is in progress."""
         self._finished.set()
+
+    def _watch_or_refuse(self, fleet: Fleet, probe_set: Callable[[], ProbeSet]) -> None:
+        try:
+            self._watch(fleet, probe_set)
+        finally:
+            # Without the watch, nothing would notice the harm that a fault does.
+            if not self._finished.is_set() and Capability.DISRUPTION in fleet.effective_capabilities:
+                stop_disruptions(self._run, "the database's health could no longer be polled (see run.log)")
 
     def _watch(self, fleet: Fleet, probe_set: Callable[[], ProbeSet]) -> None:
         with ignore_errors("watching the database", OSError), ExitStack() as stack:

@@ -1,5 +1,6 @@
 """A run stops if the database degrades, and only then. Runs on the model of CockroachDB."""
 
+import re
 import threading
 from dataclasses import replace
 from datetime import timedelta
@@ -42,6 +43,10 @@ def restart_in_turn(context, poll):
 
 
 def stall_briefly(context, poll):
+    context.database.stalled_until = 1e9 if poll % 4 < 2 else 0
+
+
+def stall_mostly(context, poll):
     context.database.stalled_until = 1e9 if poll % 3 else 0
 
 
@@ -100,6 +105,21 @@ def test_only_a_new_symptom_stops_the_run(watch, event, reason):
 @pytest.mark.parametrize("event", [restart_in_turn, stall_briefly, lose_access, inject_outage])
 def test_run_goes_on(watch, event):
     assert watch(event, start=2) == ""
+
+
+def test_a_canary_that_answers_at_times_stops_the_run(watch):
+    assert re.fullmatch(r"the canary orders failed for \d+ s of \d+ s", watch(stall_mostly, start=2))
+
+
+@pytest.mark.parametrize("disruptive", [True, False])
+def test_no_fault_is_injected_once_the_watch_has_failed(run, monkeypatch, disruptive):
+    monkeypatch.setattr(stop_condition, "Tunnels", Mock(side_effect=OSError("too many open files")))
+    capabilities = frozenset(Capability) - (set() if disruptive else {Capability.DISRUPTION})
+    DatabaseWatch(run).start(Fleet(PLAN, "model", (), capabilities), Mock())
+    for thread in threading.enumerate():
+        if thread.name == "stop-condition":
+            thread.join()
+    assert ("could no longer be polled" in stop_reason(run)) == disruptive
 
 
 def test_trip_interrupts_the_run_and_forbids_faults(run, monkeypatch):
