@@ -57,7 +57,7 @@ class Guard:
         fleet: the environment.
         lease: must be held by this run.
         refusal: returns why the run must not inject any more, or "". This is where a stop condition takes effect.
-        stop: called with the reason if a fault could not be undone. `refusal` must return one from then on.
+        stop: called with the reason if an injection or a rollback fails. `refusal` must return one from then on.
     """
 
     def __init__(
@@ -99,10 +99,18 @@ class Guard:
             self._steps = steps
             self._lease.record(steps.rollbacks)
             self._prepare(steps, ttl, precondition)
-            with timed(f"inject {description}", change=True):
-                return steps.inject()
+            return self._inject(description, steps)
         except BaseException:
             self.heal()
+            raise
+
+    def _inject(self, description: str, steps: OutageSteps) -> tuple[PodTermination, ...]:
+        try:
+            with timed(f"inject {description}", change=True):
+                return steps.inject()
+        except Exception:
+            # A part of the fault may have taken effect, and no check is going to look for a lost write.
+            self._stop(f"an injection failed midway ({description})")
             raise
 
     def heal(self) -> tuple[str, ...]:

@@ -46,7 +46,7 @@ def guarded(run, monkeypatch):
 
         handles = tuple(Mock(region=region.name) for region in PLAN.regions)
         fleet = Fleet(PLAN, "model", handles, frozenset({Capability.DISRUPTION}), outage_modes=frozenset(OutageMode))
-        guard = Guard(fleet, Mock(), partial(stop_reason, run))
+        guard = Guard(fleet, Mock(), partial(stop_reason, run), partial(stop_disruptions, run))
         outages = GuardedOutages(guard, dict.fromkeys(OutageMode, plan))
         return replace(context, outages=outages, stop=partial(stop_disruptions, run))
 
@@ -77,6 +77,21 @@ def test_an_outage_in_every_region_must_meet_the_rto(tmp_path, run, guarded, mon
     with modelled(tmp_path, defect) as context:
         run_series(guarded(context, seconds=20), Experiment("pod-each", OutageMode.POD_EACH, TargetRegions.ALL))
     assert stop_reason(run) == reason
+
+
+def test_an_injection_that_fails_midway_is_the_last(tmp_path, run, guarded, monkeypatch):
+    with modelled(tmp_path) as context:
+        lose = context.database.lose
+
+        def lose_and_fail(mode, regions):
+            lose(mode, regions)
+            raise OutageError("the third pod could not be deleted")
+
+        monkeypatch.setattr(context.database, "lose", lose_and_fail)
+        with pytest.raises(OutageError, match="the third pod"):
+            run_series(guarded(context), FIRST)
+    assert stop_reason(run).startswith("an injection failed midway")
+    assert not context.database.dead
 
 
 def test_slow_injection_and_accepted_quorum_loss_are_no_harm(tmp_path, run, guarded):
