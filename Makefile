@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds coverage check docs dist image prove sweep bench lab-up lab-down schema verdicts lock clean
+.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel coverage check docs dist image prove sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -66,6 +66,10 @@ test-lab: ## Run the other tests, as root: labs, a sample of the faults, and the
 test-clouds: ## Test provisioning: real boto3 and az against doubles, then end to end on lab nodes
 	@.ci/setup.sh --all
 	@.ci/test-clouds.sh $(ARGS)
+
+test-kernel: ## Run tests/namespaces on Debian's kernel under QEMU: cgroup v2, IP-in-IP, Geneve and WireGuard
+	@.ci/setup.sh --kernel
+	@.ci/test-kernel.sh $(ARGS)
 
 coverage: ## Run `make test` and measure its line coverage (reports/coverage/index.html)
 	@rm -rf reports/coverage

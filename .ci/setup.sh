@@ -6,6 +6,7 @@
 #     .ci/setup.sh --dev        all Python packages, including those that check this project, but no programs
 #     .ci/setup.sh --test       all Python packages and, as far as possible, the programs of `make test`
 #     .ci/setup.sh --all        the same and, if a lab can start here, what the lab and its tests need
+#     .ci/setup.sh --kernel     all Python packages, and the programs of `make test-kernel`
 #
 # lab/runtime/programs.txt lists the programs. PYTHON selects the interpreter for .venv.
 set -eu
@@ -175,6 +176,12 @@ case ${1-} in
     make_venv
     install_requirements requirements.txt requirements-dev.txt
     ;;
+--kernel)
+    install_packages "$(missing_packages kernel && missing_venv)"
+    require_programs kernel
+    make_venv
+    install_requirements requirements.txt requirements-dev.txt
+    ;;
 --test | --all)
     users=test
     if [ "$1" = --all ] && check_machine; then
@@ -189,7 +196,7 @@ case ${1-} in
     [ "$users" = test ] || build_node_image
     ;;
 *)
-    log "unknown option $1; expected --no-lab, --dev, --test or --all"
+    log "unknown option $1; expected --no-lab, --dev, --kernel, --test or --all"
     exit 2
     ;;
 esac

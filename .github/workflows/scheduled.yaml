@@ -18,6 +18,7 @@ jobs:
           - verify-all
           - test-lab
           - test-clouds
+          - test-kernel
           - prove ARGS="--profile aws-calico --narrow"
           - prove ARGS="--profile azure-cilium --narrow"
           - prove ARGS="--sample 20"

@@ -40,3 +40,14 @@ def contained(pytestconfig):
         return result.stdout
 
     return run
+
+
+@pytest.fixture(scope="module")
+def mesh(contained, pytestconfig):
+    """A `Mesh`. It needs root."""
+    from tests.namespaces.mesh import BUILD, Mesh  # slow to import
+
+    command = [*UNSHARE, sys.executable, "-c", PREAMBLE + BUILD]
+    with subprocess.Popen(command, cwd=pytestconfig.rootpath, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout.readline() == b"built\n"
+        yield Mesh(holder.pid)
