@@ -207,7 +207,7 @@ def parse_rule(body: bytes) -> Rule:
 
 
 def parse_link(body: bytes) -> Link:
-    """Parse struct ifinfomsg and its attributes, including those of a VXLAN device."""
+    """Parse struct ifinfomsg and its attributes, including those of a VXLAN or Geneve device."""
     _family, hardware, index, flags, _change = struct.unpack_from("=BxHiII", body)
     attrs = parse_attributes(body[16:])
     details = parse_attributes(attrs.get(18, b""))  # IFLA_LINKINFO
@@ -228,6 +228,10 @@ def parse_link(body: bytes) -> Link:
         link["local"] = decode_ipv4(vxlan.get(4))
         link["port"] = struct.unpack("!H", vxlan[15])[0] if 15 in vxlan else None
         link["learning"] = bool(vxlan.get(7, b"\0")[0])
+    elif kind == "geneve":
+        geneve = parse_attributes(details.get(2, b""))
+        link["vni"] = decode_u32(geneve.get(1))
+        link["port"] = struct.unpack("!H", geneve[5])[0] if 5 in geneve else None
     return link
 
 
