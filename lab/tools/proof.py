@@ -31,6 +31,8 @@ class FaultTrial:
         commit: of the suites, with "-dirty" after local changes.
         earlier: summaries of previous attempts, oldest first.
         causes: the requirement of each cause in the report.
+        places: the subjects of the violations of its requirement.
+        events: whether the run had random events.
     """
 
     name: str
@@ -49,6 +51,8 @@ class FaultTrial:
     commit: str = ""
     earlier: list[str] = field(default_factory=list)
     causes: list[str] = field(default_factory=list)
+    places: list[str] = field(default_factory=list)
+    events: bool = False
 
     @property
     def passed(self) -> bool:

@@ -297,6 +297,7 @@ class TrialLab:
             seconds=seconds,
             error=error,
             narrow=self._narrow,
+            events=self._seed is not None,
         )
         return self._evaluate(trial, fault, run) if run else trial
 
@@ -312,6 +313,7 @@ class TrialLab:
             trial,
             detected=found and (told_apart or not fault.parts),
             causes=[cause["requirement"] for cause in run.causes],
+            places=run.places(fault.requirement),
             verdicts=run.failing,
             red=run.checks(Outcome.VIOLATED),
             unexpected=sorted(set(run.failing) - {fault.requirement} - fault.follows),
