@@ -33,6 +33,7 @@ class FaultTrial:
         causes: the requirement of each cause in the report.
         places: the subjects of the violations of its requirement.
         events: whether the run had random events.
+        batch: the other faults that were planted during the same run.
     """
 
     name: str
@@ -53,6 +54,7 @@ class FaultTrial:
     causes: list[str] = field(default_factory=list)
     places: list[str] = field(default_factory=list)
     events: bool = False
+    batch: list[str] = field(default_factory=list)
 
     @property
     def passed(self) -> bool:
@@ -63,6 +65,11 @@ class FaultTrial:
     def layer_correct(self) -> bool:
         """Whether root cause analysis reported the fault's layer."""
         return self.layer_named == self.layer
+
+    @property
+    def misdiagnosed(self) -> bool:
+        """Whether the only fault of a run was detected, but attributed to another layer."""
+        return self.detected and not self.batch and not self.layer_correct
 
     @property
     def summary(self) -> str:

@@ -22,6 +22,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias
 from zlib import crc32
@@ -36,14 +37,16 @@ from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
+from meshproof.lab.tools.trial_batches import one_per_requirement, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import grouped
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Outcome, Verdict
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.scenarios.survival.experiments import experiments_for, plan_experiments
+from meshproof.storage.serialization import from_json
 
 ROOT = Path(__file__).resolve().parents[2]
 LAB_PREFIX, SCRATCH_PREFIX = "prove-", "meshproof-prove-"
@@ -114,9 +117,12 @@ class SuiteRun:
         }
 
     def places(self, requirement: str) -> list[str]:
-        """Return the distinct subjects of a requirement's violations. Gaps have no cause."""
-        tests = (test for row in self.rows if row["id"] == requirement for test in row["tests"])
-        return sorted({each["subject"] for test in tests for each in test["findings"] if each.get("cause")})
+        """Return the distinct subjects of a requirement's violations. Only the evidence tells them from gaps."""
+        files = (
+            self.folder / each["path"] for row in self.rows if row["id"] == requirement for each in row["evidence"]
+        )
+        verdicts = (from_json(Verdict, file.read_bytes()) for file in files if file.name == "verdict.json")
+        return sorted({str(finding.subject) for verdict in verdicts for finding in verdict.violations})
 
     def has_found(self, fault: Fault) -> bool:
         """Return whether the fault's requirement is violated, at its place if it has one. Prints any other place."""
@@ -266,14 +272,39 @@ class TrialLab:
 
     def run_trial(self, fault: Fault) -> FaultTrial:
         """Plant a fault, run the suites, heal it, and wait until the lab is healthy."""
+        return self.run_batch([fault])[0]
+
+    def run_batch(self, faults: Sequence[Fault]) -> list[FaultTrial]:
+        """Like `run_trial`, with one run for all faults. They must be independent; see `trial_batches`."""
         started = time.monotonic()
+        combined = together(*faults) if len(faults) > 1 else faults[0]
+        run, error = self._run_with(combined)
+        trials = []
+        for fault in faults:
+            trial = FaultTrial(
+                name=fault.name,
+                profile=self.profile,
+                requirement=fault.requirement,
+                layer=fault.layer.value,
+                seconds=round((time.monotonic() - started) / len(faults), 2),
+                error=error,
+                narrow=self._narrow,
+                events=self._seed is not None,
+                batch=[other.name for other in faults if other is not fault],
+            )
+            trials.append(self._evaluate(trial, replace(fault, follows=combined.follows), run) if run else trial)
+        return trials
+
+    def _run_with(self, fault: Fault) -> tuple[SuiteRun | None, str]:
+        """Return the run during a fault, if there was one, and the errors of planting, running and healing."""
         planted = PlantedFault(fault, self.control)
         error, run = "", None
         self.reusable = False
         try:
             planted.apply()
             self.reusable = True
-            wait_for(lambda: fault.confirm(self.control), CONFIRM_TIMEOUT, f"{fault.name} to take effect")
+            for part in fault.parts or (fault,):
+                wait_for(partial(part.confirm, self.control), CONFIRM_TIMEOUT, f"{part.name} to take effect")
             with self._events(fault.name):
                 run = self.run_suites(*self._selection(fault), *fault.options)
         except FaultError as failure:
@@ -288,18 +319,7 @@ class TrialLab:
             self._await_database()
         except FaultError as failure:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
-        seconds = round(time.monotonic() - started, 2)
-        trial = FaultTrial(
-            fault.name,
-            self.profile,
-            fault.requirement,
-            fault.layer.value,
-            seconds=seconds,
-            error=error,
-            narrow=self._narrow,
-            events=self._seed is not None,
-        )
-        return self._evaluate(trial, fault, run) if run else trial
+        return run, error
 
     def _events(self, trial: str) -> AbstractContextManager[object]:
         """Each trial has its own events, whichever trials precede it."""
@@ -321,7 +341,7 @@ class TrialLab:
             not_checked=run.unchecked,
             commit=run.report["run"]["commit"] or "",
         )
-        if not (trial.passed and trial.layer_correct):
+        if not trial.passed or trial.misdiagnosed:
             self._save_evidence(run, fault.name, trial.unexpected or [fault.requirement])
         return trial
 
@@ -353,7 +373,9 @@ class TrialLab:
         return directory
 
 
-def prove(faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool, seed: str | None = None) -> None:
+def prove(
+    faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool, seed: str | None = None, batch_size: int = 1
+) -> None:
     """Try the pending faults in temporary labs, one at a time.
 
     The faults of a profile share two labs, one with and one without the database. A lab is replaced if a fault could
@@ -378,37 +400,53 @@ def prove(faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool, s
                     if needs_baseline:
                         record.baseline.setdefault(lab.profile, {}).update(lab.run_baseline())
                     needs_baseline = False
-                    _run_trials(lab, queue, record)
+                    _run_trials(lab, queue, record, batch_size)
         except (FaultError, ProvisionError) as error:
             print(f"{kind[0]}: {error}", file=sys.stderr, flush=True)
 
 
-def prove_on(name: str, faults: Faults, record: ProofRecord, scratch: Path, *, seed: str | None = None) -> None:
-    """Run narrow trials on a running lab, which is left running. Raises FaultError if its state becomes unknown."""
-    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=True, seed=seed)
-    _run_trials(lab, deque(faults[key] for key in record.pending), record)
+def prove_on(
+    name: str,
+    faults: Faults,
+    record: ProofRecord,
+    scratch: Path,
+    *,
+    narrow: bool,
+    seed: str | None = None,
+    batch_size: int = 1,
+) -> None:
+    """Run trials on a running lab, which is left running. Raises FaultError if its state becomes unknown."""
+    lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow, seed=seed)
+    _run_trials(lab, deque(faults[key] for key in record.pending), record, batch_size)
     if not lab.reusable:
         raise FaultError(f"the state of lab {name} is unknown after the last fault; take it down and start it again")
 
 
-def _run_trials(lab: TrialLab, queue: deque[Fault], record: ProofRecord) -> None:
+def _run_trials(lab: TrialLab, queue: deque[Fault], record: ProofRecord, batch_size: int) -> None:
     while queue and lab.reusable:
-        trial = lab.run_trial(queue.popleft())
-        record.add(trial)
-        misdiagnosed = trial.detected and not trial.layer_correct
-        note = f"; the diagnosis names {trial.layer_named or 'no layer'}, not {trial.layer}" if misdiagnosed else ""
-        if len(trial.causes) > 1:
-            note += f"; {len(trial.causes)} causes: {', '.join(trial.causes)}"
-        print(f"[{len(queue)} left] {trial.name}: {trial.summary} in {trial.seconds:.1f} s{note}", flush=True)
+        for trial in lab.run_batch(take_batch(queue, batch_size)):
+            record.add(trial)
+            print(f"[{len(queue)} left] {_describe(trial)}", flush=True)
+
+
+def _describe(trial: FaultTrial) -> str:
+    line = f"{trial.name}: {trial.summary} in {trial.seconds:.1f} s"
+    if trial.misdiagnosed:
+        line += f"; the diagnosis names {trial.layer_named or 'no layer'}, not {trial.layer}"
+    if len(trial.causes) > 1 and not trial.batch:
+        line += f"; {len(trial.causes)} causes: {', '.join(trial.causes)}"
+    return line
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="prove", description="Verify that the suites detect every planted fault.")
     where = parser.add_mutually_exclusive_group()
     where.add_argument("--profile", action="append", choices=sorted(CATALOGUES), help="only this profile; repeatable")
-    where.add_argument("--lab", metavar="NAME", help="use this running lab instead of starting any; implies --narrow")
+    where.add_argument("--lab", metavar="NAME", help="use this running lab instead of starting any")
     parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault, or A+B at once; repeatable")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
+    parser.add_argument("--each-requirement", action="store_true", help="only one fault for each requirement")
+    parser.add_argument("--batch", type=int, default=1, metavar="N", help="up to N independent faults per narrow run")
     parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
     parser.add_argument("--events", metavar="SEED", help="cause random events; labs that it starts are also in use")
     parser.add_argument("--reports", type=Path, default=REPORTS, metavar="DIR", help="default: reports/")
@@ -430,6 +468,8 @@ def _select_faults(options: argparse.Namespace) -> Faults:
             hint = f"--lab {options.lab} --list" if options.lab else "--list"
             raise ValueError(f"unknown fault {', '.join(unknown)}; see `{hint}`")
         selected = [(profile, fault) for profile, fault in selected if fault.name in options.fault]
+    if options.each_requirement:
+        selected = one_per_requirement(selected)
     if options.sample and options.sample < len(selected):
         selected = [selected[i * len(selected) // options.sample] for i in range(options.sample)]
     return {(profile, fault.name): fault for profile, fault in selected}
@@ -454,7 +494,7 @@ def _interrupt(*_: object) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials, write the results and return the exit code."""
     options = _parser().parse_args(arguments)
-    options.narrow |= bool(options.lab)
+    options.narrow |= options.batch > 1
     try:
         faults = _select_faults(options)
         record = ProofRecord(options.reports, list(faults))
@@ -477,10 +517,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     page = options.reports / "proof.md"
     try:
         with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
-            if options.lab:
-                prove_on(options.lab, faults, record, Path(scratch), seed=options.events)
-            else:
-                prove(faults, record, Path(scratch), narrow=options.narrow, seed=options.events)
+            run = partial(prove_on, options.lab) if options.lab else prove
+            run(faults, record, Path(scratch), narrow=options.narrow, seed=options.events, batch_size=options.batch)
     except FaultError as error:
         print(error, file=sys.stderr)
         return 1

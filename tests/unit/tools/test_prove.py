@@ -77,10 +77,11 @@ def test_replaces_a_damaged_lab_and_skips_an_unhealthy_kind(tmp_path, monkeypatc
                 raise FaultError("unhealthy")
             return {}
 
-        def run_trial(self, fault):
+        def run_batch(self, faults):
+            [fault] = faults
             events.append(fault.name)
             self.reusable = fault.name != "b"
-            return trial(fault.name, detected=True)
+            return [trial(fault.name, detected=True)]
 
     monkeypatch.setattr(prove, "temporary_lab", temporary_lab)
     monkeypatch.setattr(prove, "TrialLab", Lab)

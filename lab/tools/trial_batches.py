@@ -1,0 +1,69 @@
+"""Choose the faults of a proof, and those that one narrow run can try together.
+
+Most of a narrow run is the start of its probe pods, so a batch takes little longer than one of its faults.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from functools import cache
+
+from meshproof.fixtures.checks import all_checks
+from meshproof.lab.faults.model import Fault, NftFilter
+
+_DATABASE_PREREQUISITES = ("NET-POD-002", "NET-DNS-006", "NET-POL-005")
+
+
+def one_per_requirement(faults: Iterable[tuple[str, Fault]]) -> list[tuple[str, Fault]]:
+    """Return the first (profile, fault) of each requirement, preferring a fault that declares its place."""
+    chosen: dict[str, tuple[str, Fault]] = {}
+    for profile, fault in faults:
+        if fault.requirement not in chosen or (fault.place and not chosen[fault.requirement][1].place):
+            chosen[fault.requirement] = profile, fault
+    return list(chosen.values())
+
+
+def take_batch(queue: deque[Fault], size: int) -> list[Fault]:
+    """Remove and return the first fault, and further ones that are independent of each other; at most `size`."""
+    batch = [queue.popleft()]
+    for fault in list(queue):
+        if len(batch) < size and all(are_independent(fault, other) for other in batch):
+            batch.append(fault)
+            queue.remove(fault)
+    return batch
+
+
+def are_independent(one: Fault, other: Fault) -> bool:
+    """Return whether neither fault is expected to affect the other's requirement, steps or run."""
+    return not (
+        _needs_own_run(one)
+        or _needs_own_run(other)
+        or _area(one) == _area(other)  # these often edit the same object
+        or _affects(one, other)
+        or _affects(other, one)
+        or _filtered_locations(one) & _filtered_locations(other)
+    )
+
+
+def _area(fault: Fault) -> str:
+    return fault.requirement.rpartition("-")[0]
+
+
+def _affects(fault: Fault, other: Fault) -> bool:
+    failing = {fault.requirement, *fault.follows}
+    # The `follows` of a fault that needs no database leave out the database's requirements.
+    return other.requirement in failing or (other.database and not failing.isdisjoint(_DATABASE_PREREQUISITES))
+
+
+def _needs_own_run(fault: Fault) -> bool:
+    # The guard refuses a disruption after another fault's violation.
+    return bool(fault.options or fault.parts) or fault.requirement in _disruptive_requirements()
+
+
+def _filtered_locations(fault: Fault) -> set[str]:
+    """A location has one nftables table for faults."""
+    return {step.location for step in fault.steps if isinstance(step, NftFilter)}
+
+
+@cache
+def _disruptive_requirements() -> frozenset[str]:
+    return frozenset(check.requirement for check in all_checks() if "disruptive" in check.marks)
