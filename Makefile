@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds coverage check docs dist image prove sweep bench lab-up lab-down schema verdicts lock clean
+.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds coverage check docs dist image prove proof-table sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -96,6 +96,10 @@ image: ## Build the container image meshproof:latest; needs Docker, and has neve
 prove: ## Inject every fault in the catalogue and verify that it is detected (reports/proof.md)
 	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.prove $(ARGS)
+
+proof-table: ## Regenerate the manual's table of trials; ARGS=reports/proof.json adds those of `make prove`
+	@.ci/setup.sh --dev
+	@$(PYTHON_BIN) -m meshproof.lab.tools.proof_table $(ARGS)
 
 sweep: ## Fail each API and exec request in turn and verify that no verdict flips (reports/sweep.json)
 	@.ci/setup.sh --all

@@ -96,15 +96,9 @@ class ProofRecord:
 
     def resume(self, *, narrow: bool) -> None:
         """Load the earlier trials that have the same scope, if there are any. Raises ValueError."""
-        if not (path := self.folder / "proof.json").exists():
-            return
-        try:
-            data = json.loads(path.read_bytes())
-            trials = (FaultTrial(**entry) for entry in data["faults"])
+        if (path := self.folder / "proof.json").exists():
+            trials, self.baseline = read_proof(path)
             self.trials = {(trial.profile, trial.name): trial for trial in trials if trial.narrow == narrow}
-            self.baseline = dict(data["baseline"])
-        except (KeyError, TypeError, ValueError) as error:
-            raise ValueError(f"cannot resume: {path} is malformed ({type(error).__name__}: {error})") from error
 
     @property
     def pending(self) -> list[tuple[str, str]]:
@@ -143,6 +137,15 @@ class ProofRecord:
         write_json(self.folder / "proof.json", data)
         write_text(self.folder / "proof.md", "".join(f"{line}\n" for line in _markdown(list(trials), data)))
         return data
+
+
+def read_proof(path: Path) -> tuple[list[FaultTrial], dict[str, dict[str, str]]]:
+    """Return the trials and the baseline of a `proof.json`. Raises OSError, or ValueError if it is malformed."""
+    try:
+        data = json.loads(path.read_bytes())
+        return [FaultTrial(**entry) for entry in data["faults"]], dict(data["baseline"])
+    except (KeyError, TypeError, ValueError) as error:
+        raise ValueError(f"{path} is malformed ({type(error).__name__}: {error})") from error
 
 
 def summarize(data: Mapping[str, Any]) -> str:

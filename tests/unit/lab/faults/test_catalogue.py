@@ -90,8 +90,3 @@ def test_larger_lab_has_the_same_faults(profile):
 def test_rejects_unsuitable_lab(profile, regions):
     with pytest.raises(ValueError, match=f"lab small has no faults: it is {profile} with {regions} regions"):
         catalogue(TOPOLOGIES[profile]("small", regions=regions))
-
-
-def test_unproven_requirements_are_documented():
-    page = (ROOT / "docs/internals/fault-injection.md").read_text()
-    assert all(requirement in page for unproven in UNPROVEN.values() for requirement in unproven)

@@ -1,0 +1,150 @@
+"""Add the trials of `make prove` to the published results, and generate their table in the manual.
+
+    python -m meshproof.lab.tools.proof_table [PROOF_JSON ...]
+
+`docs/internals/trials.jsonl` keeps the last narrow and the last whole trial of each fault and profile.
+
+Exit code: 0, or 4 if a file is unreadable, in which case nothing is written.
+"""
+
+import argparse
+import json
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import asdict
+from pathlib import Path
+
+from meshproof.lab.faults import CATALOGUES
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.tools.proof import FaultTrial, read_proof
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.formatting import grouped
+from meshproof.storage.files import write_text
+
+PAGE = Path(__file__).resolve().parents[2] / "docs/internals/fault-injection.md"
+TRIALS = PAGE.with_name("trials.jsonl")
+MARKER = "<!-- `make proof-table` generates the rest of this page. -->\n"
+
+_K3S_TEST = "tests/unit/analysis/test_cilium_faults.py::test_fault_violates_only_expected_requirements"
+WITHOUT_FAULT = {
+    "NET-MTU-012": (
+        "No profile encrypts. A test adds WireGuard to a lab, and lets one node bypass it",
+        "tests/lab/cilium/test_wireguard.py::test_detects_the_one_node_that_sends_cleartext",
+    ),
+    "DB-FORM-007": (
+        "Needs CockroachDB. A test leaves a region out of a synthetic join list",
+        "tests/unit/analysis/formation/test_join_list.py::test_reports_missing_region",
+    ),
+    "DB-FORM-013": (
+        "Needs CockroachDB. A test gives its double under-replicated ranges",
+        "tests/unit/probes/database/cockroachdb/test_cockroachdb.py::test_detects_faults_in_every_release",
+    ),
+    "MESH-CP-013": ("Needs k3s. A test plants the fault in synthetic facts", _K3S_TEST),
+    "MESH-CP-019": ("Needs k3s. A test plants the fault in synthetic facts", _K3S_TEST),
+}
+"""By requirement: why the catalogue has no fault for it, and the test that violates it instead."""
+
+_UNPUBLISHED = ("verdicts", "red", "not_checked", "seconds", "causes")
+_SHOWN_PLACES = 2
+
+
+def published_trials() -> list[FaultTrial]:
+    """Read `TRIALS`."""
+    return [FaultTrial(**json.loads(line)) for line in TRIALS.read_text().splitlines()]
+
+
+def merged(trials: Iterable[FaultTrial]) -> list[FaultTrial]:
+    """Return the last trial of each fault, profile and scope, sorted. Those of removed faults are left out."""
+    known = _faults()
+    last = {(each.requirement, each.name, each.profile, each.narrow): each for each in trials}
+    return [trial for _, trial in sorted(last.items()) if (trial.profile, trial.name) in known]
+
+
+def unproven(trials: Iterable[FaultTrial]) -> list[str]:
+    """Return the requirements with neither a passed trial nor an entry in `WITHOUT_FAULT`."""
+    proven = {trial.requirement for trial in trials if trial.passed}
+    return [each.id for each in load_catalogue().requirements if each.id not in proven.union(WITHOUT_FAULT)]
+
+
+def render_page(trials: Sequence[FaultTrial]) -> str:
+    """Return `PAGE` with the table of these trials after `MARKER`."""
+    introduction = PAGE.read_text().partition(MARKER)[0]
+    return introduction + MARKER + "".join(f"{line}\n" for line in (*_totals(trials), *_tables(trials)))
+
+
+def _faults() -> dict[tuple[str, str], Fault]:
+    return {(profile, fault.name): fault for profile, faults in CATALOGUES.items() for fault in faults()}
+
+
+def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
+    whole = [trial for trial in trials if not trial.narrow]
+    proven, tried = {trial.requirement for trial in trials if trial.passed}, {trial.name for trial in trials}
+    totals = {
+        "Requirements with a detected fault": f"{len(proven)} of {len(load_catalogue().requirements)}",
+        "Requirements with a test instead": len(WITHOUT_FAULT),
+        "Requirements with neither": ", ".join(unproven(trials)) or 0,
+        "Faults that were run": f"{len(tried)} of {len({name for _, name in _faults()})}",
+        "Whole trials": len(whole),
+        "Whole trials with a false alarm": sum(bool(trial.unexpected) for trial in whole),
+        "Whole trials with the root cause in another layer": sum(trial.misdiagnosed for trial in whole),
+    }
+    yield from ("", "| Total | |", "| --- | --- |")
+    yield from (f"| {name} | {value} |" for name, value in totals.items())
+
+
+def _tables(trials: Sequence[FaultTrial]) -> Iterator[str]:
+    faults = _faults()
+    for area, requirements in grouped((each.area_name, each.id) for each in load_catalogue().requirements).items():
+        yield from ("", f"### {area}", "", "| Requirement | Fault | Trial | Reported at |", "| --- " * 4 + "|")
+        for requirement in requirements:
+            yield from (f"| {requirement} | {' | '.join(row)} |" for row in _rows(requirement, trials, faults))
+
+
+def _rows(
+    requirement: str, trials: Sequence[FaultTrial], faults: dict[tuple[str, str], Fault]
+) -> Iterator[tuple[str, str, str]]:
+    if requirement in WITHOUT_FAULT:
+        reason, test = WITHOUT_FAULT[requirement]
+        file, _, name = test.partition("::")
+        yield f"{reason}: [`{name}`](../../{file})", "a test instead", ""
+    own = [trial for trial in trials if trial.requirement == requirement]
+    for trial in own:
+        yield f"`{trial.name}`: {faults[trial.profile, trial.name].summary}", _result(trial), _places(trial)
+    names = {fault.name for fault in faults.values() if fault.requirement == requirement}
+    if not_run := sorted(names - {trial.name for trial in own}):
+        yield ", ".join(f"`{name}`" for name in not_run), "*not run*", ""
+
+
+def _result(trial: FaultTrial) -> str:
+    scope = "batch" if trial.batch else "narrow" if trial.narrow else "whole"
+    result = trial.summary if trial.passed else f"**{trial.summary}**"
+    return f"{result} ({trial.profile}, {scope}{', events' if trial.events else ''})"
+
+
+def _places(trial: FaultTrial) -> str:
+    more = len(trial.places) - _SHOWN_PLACES
+    return "; ".join(trial.places[:_SHOWN_PLACES]).replace("|", "\\|") + (f"; and {more} more" if more > 0 else "")
+
+
+def _json_line(trial: FaultTrial) -> str:
+    return json.dumps({key: value for key, value in asdict(trial).items() if value and key not in _UNPUBLISHED}) + "\n"
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Write `TRIALS` and `PAGE`, and return the exit code."""
+    parser = argparse.ArgumentParser(prog="proof-table", description="Publish the results of `make prove`.")
+    parser.add_argument("files", nargs="*", type=Path, metavar="PROOF_JSON", help="results to add, oldest first")
+    try:
+        added = [trial for path in parser.parse_args(arguments).files for trial in read_proof(path)[0]]
+    except (OSError, ValueError) as error:
+        print(f"{error}; expected a proof.json of `make prove`", file=sys.stderr)
+        return 4
+    trials = merged([*published_trials(), *added])
+    write_text(TRIALS, "".join(map(_json_line, trials)))
+    write_text(PAGE, render_page(trials))
+    print(f"{len(trials)} trials; requirements without a detected fault: {', '.join(unproven(trials)) or 'none'}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,43 @@
+"""Tests for the choice of faults, and of those that share a run."""
+
+from collections import deque
+
+import pytest
+
+from meshproof.lab.faults.model import Fault, NftFilter
+from meshproof.lab.tools.trial_batches import are_independent, one_per_requirement, take_batch
+from meshproof.model.layer import Layer
+
+
+def fault(requirement, *steps, **fields):
+    return Fault(name=requirement, summary="", layer=Layer.POLICY, requirement=requirement, steps=steps, **fields)
+
+
+PLAIN = fault("SEC-TLS-001", NftFilter("a/node-1", ""), database=True)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        pytest.param(fault("SEC-TLS-002"), id="same area"),
+        pytest.param(fault("NET-ADDR-001", follows=frozenset({"SEC-TLS-001"})), id="consequence"),
+        pytest.param(fault("NET-POD-002"), id="the database's network"),
+        pytest.param(fault("NET-ADDR-001", NftFilter("a/node-1", "")), id="same table"),
+        pytest.param(fault("NET-ADDR-001", options=("--soak", "5s")), id="options"),
+        pytest.param(fault("NET-DNS-014"), id="disruptive"),
+    ],
+)
+def test_dependent_faults(other):
+    assert not are_independent(PLAIN, other)
+    assert not are_independent(other, PLAIN)
+
+
+def test_batch_skips_dependent_faults_and_keeps_the_order():
+    queue = deque(map(fault, ["SEC-TLS-001", "NET-ADDR-001", "NET-ADDR-002", "NET-DNS-001", "NET-MTU-001"]))
+    assert [each.name for each in take_batch(queue, 3)] == ["SEC-TLS-001", "NET-ADDR-001", "NET-DNS-001"]
+    assert [each.name for each in queue] == ["NET-ADDR-002", "NET-MTU-001"]
+
+
+def test_prefers_the_first_fault_with_a_place():
+    placed = fault("SEC-TLS-001", place="a")
+    assert one_per_requirement([("x", PLAIN), ("y", placed), ("z", placed)]) == [("y", placed)]
