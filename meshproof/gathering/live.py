@@ -22,14 +22,12 @@ from meshproof.model.bugs import is_bug, report_bug
 from meshproof.model.changes import Dependency
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, Policies
-from meshproof.model.facts.policy import SweepWidth
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
 from meshproof.probes import preflight
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.observers.observer import families, observe
-from meshproof.probes.observers.policy.pods import uses_every_node
 from meshproof.probes.observers.reachability.idle import open_idle_connections
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
@@ -228,9 +226,6 @@ class LiveSource:
         probe_set = self.intact_probe_set(run, fleet)
         with ExitStack() as stack:
             stack.callback(self._flush_changes)  # a check must not find the facts before the changes
-            scans_on_any_node = family == "enforcement" and SweepWidth(self._port_scan).scans_all_ingress
-            if scans_on_any_node or (family in ("enforcement", "flows") and uses_every_node(probe_set)):
-                stack.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
             facts = observe(family, self.clusters(run, fleet), probe_set)
         if family == "database":
             self._drop_interrupted_databases(run, fleet)
@@ -257,6 +252,7 @@ class LiveSource:
             )
             self._clusters.policies = lambda: _gathered(run, "policies", Policies)
             self._clusters.before_delete = ChangeLog(run).announce_deletion
+            self._clusters.pod_ip_lock = partial(hold_pod_ip_lock, fleet, exclusive=False)
             self._clusters.known_to_respond = run.fleet.exists()  # in a worker, the controller has reached them
             self._clusters.port_scan_width = self._port_scan
             self._clusters.deadline = time.monotonic() + (POD_TTL + self._outage_time(fleet)).total_seconds()

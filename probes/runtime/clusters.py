@@ -6,7 +6,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import UTC, datetime
 from typing import TypeVar
 
@@ -48,6 +48,7 @@ class Clusters:
         deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
         known_to_respond: another process has reached the servers, so they are waited for from the first request on.
         before_delete: see `Cluster`.
+        pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
         repetition: how often facts have been gathered again, because the clusters changed.
         cancelled: whether `cancel` was called.
     """
@@ -68,6 +69,7 @@ class Clusters:
         self.networks = networks
         self.policies: Callable[[], Policies | None] = lambda: None
         self.before_delete: Callable[[str], None] = lambda _path: None
+        self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
         self._clients: dict[str, Cluster] = {}
         self._lock = threading.Lock()
 

@@ -4,7 +4,7 @@ Every flow that must be denied has positive controls: an allowed flow between th
 an unrestricted pod near each end. With dual stack, the matrix and the port scans are repeated over IPv6.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
@@ -28,7 +28,7 @@ from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
 from meshproof.probes.observers.policy.port_scan import sweep_ports
-from meshproof.probes.observers.policy.propagation import probe_propagation
+from meshproof.probes.observers.policy.propagation import as_database_pod, recreated_test_pods
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
@@ -57,26 +57,24 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
         policy_job = pool.submit(_policies, clusters)
         pod_set = stack.enter_context(deployed_test_pods(clusters, probe_set))
         found, policies = discover_endpoints(clusters, probe_set, pod_set), policy_job.result()
-        predictor = PolicyPredictor(plan, policies, tuple(each.participant for each in found.endpoints))
-        unused = {each: reason for each in found.endpoints if (reason := predictor.difference(each.participant))}
-        _await_test_pods(clusters, FlowMatrix(policy, plan.services_routed, found.endpoints), predictor, unused)
-        used = [each for each in found.endpoints if each not in unused]
-        endpoints, unopened = stack.enter_context(listening_in_database_pods(clusters, used))
-        matrix = FlowMatrix(policy, plan.services_routed, endpoints)
+        unused = _unrepresentative(plan, policies, [*found.endpoints, *map(as_database_pod, pod_set.to_relabel)])
+        matrix = FlowMatrix(policy, plan.services_routed, tuple(each for each in found.endpoints if each not in unused))
+        _await_test_pods(clusters, matrix, policies)
+        # The scan takes longest. Its indexes stay valid, because endpoints are only appended.
         ingress_job = pool.submit(scan_ingress, clusters, matrix, SweepWidth(clusters.port_scan_width))
+        to_relabel = [each for each in pod_set.to_relabel if as_database_pod(each) not in unused]
+        changes = stack.enter_context(recreated_test_pods(clusters, probe_set, matrix, to_relabel))
+        matrix = replace(matrix, endpoints=matrix.endpoints + changes.recreated)
+        _await_test_pods(clusters, matrix, policies, first_new=len(matrix.endpoints) - len(changes.recreated))
+        endpoints, unopened = stack.enter_context(listening_in_database_pods(clusters, matrix.endpoints))
+        matrix = replace(matrix, endpoints=endpoints)
         sweep_job = pool.submit(sweep_ports, clusters, matrix, SweepWidth(clusters.port_scan_width))
-        change_job = pool.submit(probe_propagation, clusters, probe_set, matrix, pod_set)
         bypass_job = pool.submit(probe_node_ports, clusters, matrix)
         spoof_job = pool.submit(probe_spoofing, clusters, matrix)
         stack.callback(pool.shutdown)  # the jobs end before their pods are deleted
         direct = probe_flows(clusters, matrix.endpoints, matrix.flows())
-        scans, changes, bypass, spoofed = (
-            sweep_job.result(),
-            change_job.result(),
-            bypass_job.result(),
-            spoof_job.result(),
-        )
-        ingress = ingress_job.result()
+        scans, ingress = sweep_job.result(), ingress_job.result()
+        bypass, spoofed = bypass_job.result(), spoof_job.result()
         ipv6 = probe_ipv6(clusters, matrix) if plan.dual_stack else Enforcement((), ())
         witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
     gaps = [
@@ -106,12 +104,9 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
         for region in clusters.regions
         if region not in sctp_regions
     )
-    # A network set may still list the pods that were deleted, so their addresses are recorded too.
-    reused = {endpoint.participant.address for endpoint in changes.endpoints}
-    deleted = [to_flow_endpoint(test_pod) for test_pod in pod_set.to_recreate if test_pod.pod.address not in reused]
     participants = (
         *direct.participants(matrix.endpoints),
-        *(endpoint.participant for endpoint in (*changes.endpoints, *deleted, *unused)),
+        *(endpoint.participant for endpoint in (*changes.relabelled, *unused)),
     )
     ipv4 = Enforcement(
         participants,
@@ -132,15 +127,20 @@ def _policies(clusters: Clusters) -> Policies:
     return read_policies(clusters)
 
 
-def _await_test_pods(
-    clusters: Clusters, matrix: FlowMatrix, predictor: PolicyPredictor, unused: Collection[FlowEndpoint]
-) -> None:
+def _unrepresentative(plan: Plan, policies: Policies, endpoints: Sequence[FlowEndpoint]) -> dict[FlowEndpoint, str]:
+    """Return the database test pods that policy treats differently from the real ones, each with the difference."""
+    predictor = PolicyPredictor(plan, policies, tuple(each.participant for each in endpoints))
+    return {each: reason for each in endpoints if (reason := predictor.difference(each.participant))}
+
+
+def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies, *, first_new: int = 0) -> None:
     """Wait for the allowed flows of new pods, which policy admits only after their addresses have propagated."""
+    predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
     flows = [
         flow
         for flow in matrix.declared_flows()
         for each in [unsent(matrix.endpoints, flow)]
-        if not any(matrix.endpoints[end] in unused for end in (flow.source, flow.target))
+        if max(flow.source, flow.target) >= first_new
         if PeerKind.ROLE in (each.source.kind, each.target.kind) and not predictor.denies(each)
     ]
     await_flows(clusters, matrix.endpoints, flows, within=clusters.fleet.plan.budgets.pod_ready)

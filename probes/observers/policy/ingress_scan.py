@@ -49,9 +49,9 @@ def scan_ingress(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> S
     matrix = replace(matrix, endpoints=tuple(replace(each, listener_name="") for each in matrix.endpoints))
     scans = _plan_scans(matrix, width, sample_ports(clusters, TCP_SAMPLE))
     controls = list(dict.fromkeys(control for scan in scans for control in scan.controls))
-    from_new_pods = [control for control in controls if matrix.endpoints[control.source].scan_only]
-    await_flows(clusters, matrix.endpoints, from_new_pods, within=clusters.fleet.plan.budgets.pod_ready)
     by_source = grouped((scan.source, scan) for scan in scans)
+    from_new_pods = [control for control in controls if control.source in by_source]
+    await_flows(clusters, matrix.endpoints, from_new_pods, within=clusters.fleet.plan.budgets.pod_ready)
 
     def run(cluster: Cluster, source: int) -> list[PortSweep]:
         return [_run_scan(clusters, cluster, matrix, scan) for scan in by_source[source]]

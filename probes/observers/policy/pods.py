@@ -6,8 +6,8 @@ database's labels are used for what must not touch the real pods, and instead of
 
 import re
 import secrets
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
@@ -104,14 +104,12 @@ class PolicyPodSet:
 
     Attributes:
         test_pods: the pods of the test matrix by region, followed by the regular probe pods and client pods.
-        to_relabel: one pod per region that gets the database labels later.
-        to_recreate: one database test pod per region that is deleted and recreated.
+        to_relabel: one pod per region that gets the database labels, and is then recreated for the test matrix.
         gaps: pods, listeners and NodePorts that could not be set up.
     """
 
     test_pods: tuple[PolicyPod, ...]
     to_relabel: tuple[PolicyPod, ...] = ()
-    to_recreate: tuple[PolicyPod, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 
@@ -143,23 +141,27 @@ def unprivileged_ports(policy: PolicyPlan) -> tuple[int, ...]:
 def deployed_test_pods(clusters: Clusters, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
     """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
 
-    Each region uses two nodes, each with a probe pod. The first also has a pod without a role and a database test pod.
-    The second has a pod of every other role that names no namespace and, without real pods to send from, another
-    database test pod. For a full port scan, every other node of a database pod gets a pod without a role.
+    Each region uses two nodes, each with a probe pod. The first has the pod to relabel. The second has a pod of every
+    other role that names no namespace and, without real pods to send from, a database test pod. One of the two has a
+    pod without a role. For a full port scan, so has every other node of a database pod.
 
     Raises:
         ProbeError: no test pod started.
     """
     policy = clusters.fleet.plan.policy
     assert policy is not None
-    planned, extras = _matrix_pods(clusters.fleet, policy, probe_set), _propagation_pods(clusters.fleet, probe_set)
+    scans = SweepWidth(clusters.port_scan_width).scans_all_ingress
     gaps: list[Gap] = []
-    if SweepWidth(clusters.port_scan_width).scans_all_ingress:
-        define = partial(_scanning_pods, clusters.fleet, probe_set)
-        planned += chain(*clusters.observe_regions(define, gaps, "pods to scan", (INGRESS_SCANS,)).values())
+    database_nodes = clusters.observe_regions(partial(_database_nodes, policy), gaps, "pods to scan", (INGRESS_SCANS,))
+    planned: list[PolicyPod] = []
+    extras: list[PolicyPod] = []
+    for region in clusters.regions:
+        if nodes := pick_nodes(probe_set, region):
+            planned += _matrix_pods(clusters.fleet, probe_set, region, database_nodes.get(region, ()), scans=scans)
+            extras.append(define_test_pod(clusters.fleet, region, nodes[0], "", kind=PeerKind.NO_ROLE))
     try:
         pod_set = _start_all(clusters, policy, probe_set, planned, extras)
-        yield replace(pod_set, gaps=(*pod_set.gaps, *gaps))
+        yield replace(pod_set, gaps=(*pod_set.gaps, *gaps)) if scans else pod_set
     finally:
         delete_test_pods(clusters, [test_pod.pod for test_pod in (*planned, *extras)])
 
@@ -180,10 +182,25 @@ def define_test_pod(fleet: Fleet, region: str, node: str, role: str, *, kind: Pe
     return PolicyPod(ProbePod(region, node, look_alike_namespace(fleet, None), name, on_host=False), kind, role)
 
 
+def define_replacement(fleet: Fleet, pod: ProbePod) -> PolicyPod:
+    """Define the database test pod that replaces a relabelled pod, and is the target of the NodePort probes."""
+    test_pod = define_test_pod(fleet, pod.region, pod.node, DATABASE)
+    return _with_node_ports(fleet, test_pod, _exposed_ports(intent_of(fleet.plan)))
+
+
 def start_test_pods(
     clusters: Clusters, probe_set: ProbeSet, test_pods: Sequence[PolicyPod], ports: Sequence[int]
 ) -> tuple[tuple[PolicyPod, ...], tuple[Gap, ...]]:
     """Create the pods and start their listeners. Return (running pods, gaps); the caller must delete the pods."""
+    last_nodes = {pod.region: pod.node for pod in probe_set.on_pods()}
+    on_last_node = any(each.pod.node_key in last_nodes.items() for each in test_pods)
+    with clusters.pod_ip_lock() if on_last_node else nullcontext():
+        return _start_test_pods(clusters, probe_set, test_pods, ports)
+
+
+def _start_test_pods(
+    clusters: Clusters, probe_set: ProbeSet, test_pods: Sequence[PolicyPod], ports: Sequence[int]
+) -> tuple[tuple[PolicyPod, ...], tuple[Gap, ...]]:
     policy = intent_of(clusters.fleet.plan)
     expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
     selectors, locks = cache(pod_selectors), {region: Lock() for region in clusters.regions}
@@ -232,64 +249,45 @@ def pick_nodes(probe_set: ProbeSet, region: str) -> list[str]:
     return [nodes[0], nodes[1 % len(nodes)]] if nodes else []
 
 
-def uses_every_node(probe_set: ProbeSet) -> bool:
-    """Return whether test pods run on the last node of any region, which the pod churn checks use."""
-    last_nodes = {pod.region: pod.node for pod in probe_set.on_pods()}
-    return any(node in pick_nodes(probe_set, region) for region, node in last_nodes.items())
-
-
 def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[KubeObject]:
     """Build the test pods of every role, without creating them."""
-    planned = _matrix_pods(fleet, policy, probe_set)
+    regions = dict.fromkeys(pod.region for pod in probe_set.on_pods())
+    planned = [each for region in regions for each in _matrix_pods(fleet, probe_set, region, (), scans=False)]
     return [_manifest(fleet, policy, test_pod, probe_set.run, probe_set.expires) for test_pod in planned]
 
 
-def _matrix_pods(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[PolicyPod]:
-    planned = []
-    others = [role.name for role in policy.roles if role.name not in (DATABASE, CLIENT) and not role.namespaces]
-    for region in (handle.region for handle in fleet.clusters):
-        nodes = pick_nodes(probe_set, region)
-        if not nodes:
-            continue
-        count = 1 if any(pod.may_enter and pod.region == region for pod in probe_set.pods) else 2
-        first, *rest = (define_test_pod(fleet, region, node, DATABASE) for node in nodes[:count])
-        no_role = define_test_pod(fleet, region, nodes[0], "", kind=PeerKind.NO_ROLE)
-        if Capability.NODE_PROBES in fleet.effective_capabilities:  # NodePorts are probed at the hostNetwork pods
-            first = replace(first, exposed_ports=_exposed_ports(policy))
-            no_role = replace(no_role, exposed_ports=(undeclared_port(policy),))
-        planned += [first, *rest, replace(no_role, net_raw=may_spoof(fleet))]
-        planned += [define_test_pod(fleet, region, nodes[1], role) for role in others]
-    return planned
+def _matrix_pods(
+    fleet: Fleet, probe_set: ProbeSet, region: str, database_nodes: Collection[str], *, scans: bool
+) -> Iterator[PolicyPod]:
+    """Define the pods of a region that has probe pods. The one without a role also scans the database on its node."""
+    policy, nodes = intent_of(fleet.plan), pick_nodes(probe_set, region)
+    if not any(probe_set.entering(region, node) for node in database_nodes):
+        yield define_test_pod(fleet, region, nodes[1], DATABASE)
+    to_scan = {pod.node for pod in probe_set.on_pods() if scans and pod.region == region and pod.node in database_nodes}
+    no_role_node = next((node for node in nodes if node in to_scan), nodes[0])
+    no_role = define_test_pod(fleet, region, no_role_node, "", kind=PeerKind.NO_ROLE)
+    yield _with_node_ports(fleet, replace(no_role, net_raw=may_spoof(fleet)), (undeclared_port(policy),))
+    for role in policy.roles:
+        if role.name not in (DATABASE, CLIENT) and not role.namespaces:
+            yield define_test_pod(fleet, region, nodes[1], role.name)
+    for node in sorted(to_scan - {no_role_node}):
+        yield replace(define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE), scan_only=True)
 
 
-def _scanning_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> list[PolicyPod]:
-    """Define a pod for each node that has a database pod and a probe pod, but none without a role. Raises ApiError."""
-    region = cluster.region
-    database = running_pods(cluster.items("/api/v1/pods"), intent_of(fleet.plan).role(DATABASE))
-    nodes = {pod["spec"]["nodeName"] for pod in database}
-    nodes &= {pod.node for pod in probe_set.on_pods() if pod.region == region}
-    nodes -= set(pick_nodes(probe_set, region)[:1])
-    pods = (define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE) for node in sorted(nodes))
-    return [replace(pod, scan_only=True) for pod in pods]
+def _database_nodes(policy: PolicyPlan, cluster: Cluster) -> set[str]:
+    """Raises ApiError."""
+    return {pod["spec"]["nodeName"] for pod in running_pods(cluster.items("/api/v1/pods"), policy.role(DATABASE))}
+
+
+def _with_node_ports(fleet: Fleet, test_pod: PolicyPod, ports: tuple[int, ...]) -> PolicyPod:
+    """NodePorts are probed at the addresses of the hostNetwork pods, so they need those."""
+    return replace(test_pod, exposed_ports=ports if Capability.NODE_PROBES in fleet.effective_capabilities else ())
 
 
 def _exposed_ports(policy: PolicyPlan) -> tuple[int, ...]:
     """Return one declared and one undeclared database port."""
     declared = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), UNDECLARED_PORT)
     return tuple(dict.fromkeys((declared, undeclared_port(policy))))
-
-
-def _propagation_pods(fleet: Fleet, probe_set: ProbeSet) -> list[PolicyPod]:
-    """Define a pod to relabel and a pod to recreate in each region that has probe pods."""
-    return [
-        test_pod
-        for region in (handle.region for handle in fleet.clusters)
-        for node in pick_nodes(probe_set, region)[1:]
-        for test_pod in (
-            define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE),
-            define_test_pod(fleet, region, node, DATABASE),
-        )
-    ]
 
 
 def _start_all(
@@ -330,12 +328,7 @@ def _start_all(
             missing.append(Gap.of(test_pod.pod.region, f"listeners of {test_pod.pod.name}", listeners))
         else:
             clients.append(replace(test_pod, listeners=listeners))
-    return PolicyPodSet(
-        (*running, *clients),
-        to_relabel=tuple(test_pod for test_pod in changing if test_pod.kind is PeerKind.NO_ROLE),
-        to_recreate=tuple(test_pod for test_pod in changing if test_pod.kind is PeerKind.ROLE),
-        gaps=tuple(missing),
-    )
+    return PolicyPodSet((*running, *clients), to_relabel=tuple(changing), gaps=tuple(missing))
 
 
 def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tuple[NodePorts, ApiError | None]:

@@ -1,11 +1,12 @@
-"""Probe policy enforcement for a pod that gets the database labels while running, and for a recreated pod.
+"""Probe policy enforcement for a pod that gets the database labels while running, and for its replacement.
 
 One connection is held open during relabelling. Its result is recorded but not evaluated.
 """
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -15,14 +16,12 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
-from meshproof.probes.observers.observer import merge_facts
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.pods import (
     PolicyPod,
-    PolicyPodSet,
-    define_test_pod,
+    define_replacement,
     delete_test_pods,
     ports_to_probe,
     start_test_pods,
@@ -45,45 +44,95 @@ POLL_WAIT = timedelta(seconds=0.2)
 
 @dataclass(frozen=True)
 class PropagationResults:
-    """The results. The indexes of `endpoints` continue after those of the matrix."""
+    """The results. The indexes of the pods continue after those of the matrix: first `recreated`, then `relabelled`.
 
-    endpoints: tuple[FlowEndpoint, ...] = ()
+    Attributes:
+        recreated: running database test pods.
+        relabelled: their predecessors, which have been deleted.
+    """
+
+    recreated: tuple[FlowEndpoint, ...]
+    relabelled: tuple[FlowEndpoint, ...]
+    trials: tuple[FlowTrial, ...]
+    gaps: tuple[Gap, ...]
+
+
+@dataclass(frozen=True)
+class _ChangedPod:
+    """The probes to one pod. `endpoint` is None if it did not start."""
+
+    endpoint: FlowEndpoint | None
     trials: tuple[FlowTrial, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 
-def probe_propagation(
-    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, pod_set: PolicyPodSet
-) -> PropagationResults:
-    """Relabel one pod and recreate another in every region that uses database test pods. A failure becomes a gap."""
-    results: list[PropagationResults] = []
-    planned = [
-        *(("relabelled test pod", test_pod, _probe_relabelled) for test_pod in pod_set.to_relabel),
-        *(("recreated test pod", test_pod, _probe_recreated) for test_pod in pod_set.to_recreate),
-    ]
-    usable = {matrix.region(index) for index in matrix.select(PeerKind.ROLE, DATABASE)}
-    planned = [each for each in planned if each[1].pod.region in usable]
-    attempts = map_concurrently(lambda each: each[2](clusters, probe_set, matrix, each[1]), planned, catch=ProbeError)
-    for (subject, test_pod, _), result in attempts:
-        if isinstance(result, ProbeError):
-            results.append(PropagationResults(gaps=(Gap.of(test_pod.pod.region, subject, result, ("changes",)),)))
-            continue
-        endpoint, trials = result
-        index = len(matrix.endpoints) + sum(len(each.endpoints) for each in results)
-        reindexed = (replace(trial, target=index) for trial in trials)
-        results.append(PropagationResults((endpoint,), tuple(reindexed)))
-    return merge_facts(PropagationResults, results)
+def as_database_pod(test_pod: PolicyPod) -> FlowEndpoint:
+    """Return the endpoint that a running pod becomes when it is relabelled."""
+    return to_flow_endpoint(replace(test_pod, kind=PeerKind.ROLE, role=DATABASE))
 
 
-def _probe_relabelled(
-    clusters: Clusters, _probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
-) -> tuple[FlowEndpoint, tuple[FlowTrial, ...]]:
+@contextmanager
+def recreated_test_pods(
+    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, test_pods: Sequence[PolicyPod]
+) -> Iterator[PropagationResults]:
+    """Relabel and probe each pod, then replace it and probe that. A failure becomes a gap.
+
+    The replacements run for the duration of the context. They have their labels from the start, so further probes to
+    them do not depend on whether relabelling works.
+    """
+    replacements = {each: define_replacement(clusters.fleet, each.pod) for each in test_pods}
+
+    def change(test_pod: PolicyPod) -> tuple[_ChangedPod, _ChangedPod]:
+        relabelled = _relabel_and_delete(clusters, matrix, test_pod)
+        return relabelled, _recreate(clusters, probe_set, matrix, replacements[test_pod])
+
+    try:
+        pairs = [pair for _, pair in map_concurrently(change, test_pods)]
+        yield _merge(matrix, recreated=[new for _, new in pairs], relabelled=[old for old, _ in pairs])
+    finally:
+        delete_test_pods(clusters, [each.pod for each in replacements.values()])
+
+
+def _merge(matrix: FlowMatrix, *, recreated: list[_ChangedPod], relabelled: list[_ChangedPod]) -> PropagationResults:
+    started = enumerate((each for each in recreated + relabelled if each.endpoint), start=len(matrix.endpoints))
+    return PropagationResults(
+        recreated=tuple(each.endpoint for each in recreated if each.endpoint),
+        relabelled=tuple(each.endpoint for each in relabelled if each.endpoint),
+        trials=tuple(replace(trial, target=index) for index, each in started for trial in each.trials),
+        gaps=tuple(gap for each in relabelled + recreated for gap in each.gaps),
+    )
+
+
+def _relabel_and_delete(clusters: Clusters, matrix: FlowMatrix, test_pod: PolicyPod) -> _ChangedPod:
+    result, region = _ChangedPod(as_database_pod(test_pod)), test_pod.pod.region
+    try:
+        result = replace(result, trials=_probe_relabelled(clusters, matrix, test_pod))
+        clusters.cluster(region).delete(deploy.pod_path(test_pod.pod), grace_seconds=0)
+    except ProbeError as error:
+        return replace(result, gaps=(Gap.of(region, "relabelled test pod", error, ("changes",)),))
+    return result
+
+
+def _recreate(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, replacement: PolicyPod) -> _ChangedPod:
+    running, gaps = start_test_pods(clusters, probe_set, [replacement], ports_to_probe(matrix.policy))
+    if not running:
+        return _ChangedPod(None, gaps=gaps)
+    endpoint = to_flow_endpoint(running[0])
+    try:
+        return _ChangedPod(endpoint, _probe_recreated(clusters, matrix, endpoint), gaps)
+    except ProbeError as error:
+        gap = Gap.of(replacement.pod.region, "recreated test pod", error, ("changes",))
+        return _ChangedPod(endpoint, gaps=(*gaps, gap))
+
+
+def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, test_pod: PolicyPod) -> tuple[FlowTrial, ...]:
     """Probe a pod before and after it gets the database labels. Raises ProbeError."""
     region = test_pod.pod.region
     pod_selectors(clusters.cluster(region), test_pod.pod.namespace).refuse(matrix.policy.labels(DATABASE, region))
-    extended, target = _add_pod(matrix, replace(test_pod, kind=PeerKind.ROLE, role=DATABASE))
+    extended, target = _add_pod(matrix, as_database_pod(test_pod))
     denied, allowed = _flows(extended, target, ProbeMode.LABELLED_LATER)
     open_before = [replace(flow, must_pass=True, controls=()) for flow in denied]
+    _await(clusters, extended, open_before[:1], passes=True, timeout=clusters.fleet.plan.budgets.pod_ready)
     held, port = denied[0], _start_sink(clusters.cluster(region), test_pod.pod)
     stop, connected = threading.Event(), threading.Event()
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="hold") as pool:
@@ -101,33 +150,20 @@ def _probe_relabelled(
             stop.set()
         outcome, detail = holding.result()
     established = FlowTrial(held.source, target, "TCP", port, outcome, ProbeMode.ESTABLISHED, detail=detail)
-    trials = (*(replace(trial, before_labelling=True) for trial in before.trials), *after.trials, established)
-    return extended.endpoints[target], trials
+    return (*(replace(trial, before_labelling=True) for trial in before.trials), *after.trials, established)
 
 
-def _probe_recreated(
-    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
-) -> tuple[FlowEndpoint, tuple[FlowTrial, ...]]:
-    """Replace a pod by one with the same node and labels, and probe that. Raises ProbeError."""
-    clusters.cluster(test_pod.pod.region).delete(deploy.pod_path(test_pod.pod), grace_seconds=0)
-    replacement = define_test_pod(clusters.fleet, test_pod.pod.region, test_pod.pod.node, DATABASE)
-    try:
-        running, gaps = start_test_pods(clusters, probe_set, [replacement], ports_to_probe(matrix.policy))
-        if not running:
-            raise ProbeError(gaps[0].error, gaps[0].reason)
-        extended, target = _add_pod(matrix, running[0])
-        denied, allowed = _flows(extended, target, ProbeMode.AFTER_RESTART)
-        _await(clusters, extended, allowed[:1], passes=True, timeout=clusters.fleet.plan.budgets.pod_ready)
-        return extended.endpoints[target], probe_flows(clusters, extended.endpoints, [*denied, *allowed]).trials
-    finally:
-        delete_test_pods(clusters, [replacement.pod])
+def _probe_recreated(clusters: Clusters, matrix: FlowMatrix, endpoint: FlowEndpoint) -> tuple[FlowTrial, ...]:
+    """Probe a pod that has replaced one with the same node and labels. Raises ProbeError."""
+    extended, target = _add_pod(matrix, endpoint)
+    denied, allowed = _flows(extended, target, ProbeMode.AFTER_RESTART)
+    _await(clusters, extended, allowed[:1], passes=True, timeout=clusters.fleet.plan.budgets.pod_ready)
+    return probe_flows(clusters, extended.endpoints, [*denied, *allowed]).trials
 
 
-def _add_pod(matrix: FlowMatrix, test_pod: PolicyPod) -> tuple[FlowMatrix, int]:
+def _add_pod(matrix: FlowMatrix, endpoint: FlowEndpoint) -> tuple[FlowMatrix, int]:
     """Return the matrix with the pod appended, and the pod's index."""
-    return FlowMatrix(matrix.policy, matrix.services_routed, (*matrix.endpoints, to_flow_endpoint(test_pod))), len(
-        matrix.endpoints
-    )
+    return replace(matrix, endpoints=(*matrix.endpoints, endpoint)), len(matrix.endpoints)
 
 
 def _flows(matrix: FlowMatrix, target: int, mode: ProbeMode) -> tuple[list[FlowSpec], list[FlowSpec]]:
