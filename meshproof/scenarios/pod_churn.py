@@ -20,7 +20,7 @@ from meshproof.analysis.routing.convergence import (
     TimelineEntry,
     build_timeline,
 )
-from meshproof.kube.cluster import Cluster
+from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import DeadlineExceeded
 from meshproof.kube.labels import RUN, churn_prefix
 from meshproof.kube.pods import explained_refusal
@@ -80,10 +80,16 @@ class PodChurn:
         self.run = churn_prefix(probe_set.run) + secrets.token_hex(3)
         self._numbers = count(1)
         self._created = False
+        self._started: dict[str, ProbePod] = {}
         self._changes: list[ExpectedChange] = []
         self._samples: list[Sample] = []
         self._gaps: list[Gap] = []
         self._remarks: list[str] = []
+
+    def take_over(self, previous: "PodChurn") -> None:
+        """Become the owner of the pods that another check has left. Call it before starting any."""
+        self.run, self._numbers, self._started = previous.run, previous._numbers, previous._started
+        self._created, previous._created = previous._created, False
 
     @property
     def history(self) -> ConvergenceHistory:
@@ -139,7 +145,25 @@ class PodChurn:
         with explained_refusal(manifest):
             self._clusters.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
         probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
-        return deploy.wait_ready(self._clusters, probe_set).pods[0]
+        self._started[name] = deploy.wait_ready(self._clusters, probe_set).pods[0]
+        return self._started[name]
+
+    def reuse_or_start(self, region: str, node: str) -> ProbePod:
+        """Return a ready pod on the node, which is then the region's only one with the label `run`.
+
+        Raises:
+            ProbeError: as `start` and `stop`.
+        """
+        namespace, cluster = self._probe_set.namespace, self._clusters.cluster(region)
+        path, reused = f"/api/v1/namespaces/{namespace}/pods", None
+        for item in cluster.items(path, labelSelector=f"{RUN}={self.run}") if self._created else ():
+            name = item["metadata"]["name"]
+            pod = self._started.get(name) or ProbePod(region, "", namespace, name, on_host=False)
+            if reused is None and pod.node == node and _still_listens(pod, item):
+                reused = pod
+            else:
+                self.stop(pod)
+        return reused or self.start(region, node)
 
     def stop(self, pod: ProbePod, *, evicted: bool = False) -> None:
         """Delete or evict a pod and wait until the API no longer lists it.
@@ -402,6 +426,12 @@ def format_timeline(lines: Sequence[TimelineEntry]) -> str:
         remark = f"LATE; {line.remark}" if late else line.remark
         rows.append(f"| {line.at:g} | {line.event} | {line.observer} | {after} | {budget} | {remark} |")
     return "\n".join(rows) + "\n"
+
+
+def _still_listens(pod: ProbePod, item: KubeObject) -> bool:
+    """The listeners end with the container."""
+    ended = item["metadata"].get("deletionTimestamp") or deploy.restart_count(item)
+    return not ended and deploy.pod_state(item).address == pod.address
 
 
 def _refer_to(pod: ProbePod) -> Subject:

@@ -382,7 +382,7 @@ def test_deleted_backend_is_withdrawn(
     if not supports_global_services(federation):
         return not_tested(expected, NEEDS_CONTROLLER)
     observers = connected_observers(federation, plan.regions[-1], churn.remote_observers(outside=region))
-    pod = churn.start(region, churn.probe_pods(on_host=False, inside=region)[-1].node)
+    pod = churn.reuse_or_start(region, churn.probe_pods(on_host=False, inside=region)[-1].node)
     if global_service.create(region):
         delete_backend(churn, global_service, pod, observers, budget)
 

@@ -255,7 +255,7 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        In each region, adds the database labels to a running test pod and recreates another. Waits up to
+        In each region, adds the database labels to a running test pod, and later recreates it. Waits up to
         `budgets.convergence` for the denial after relabelling and `budgets.pod_ready` for allowed traffic, then
         connects from a database pod and from a pod without a role.
       met: >-

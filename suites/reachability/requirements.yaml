@@ -174,8 +174,9 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        Starts and deletes a probe pod in the first region, then starts up to three pods that request its IP. Polls the
-        IP from the other regions. An existing pod on the same node is the positive control.
+        Deletes a temporary probe pod in the first region, that of NET-POD-010 or a new one, then starts up to three
+        pods that request its IP. Polls the IP from the other regions. An existing pod on the same node is the positive
+        control.
       met: >-
         The first pod becomes reachable, stops responding after deletion, and its successor becomes reachable, each
         within `budgets.pod_ready`. If the IP is not reused, the last step is skipped with a remark.

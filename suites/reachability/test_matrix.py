@@ -269,8 +269,8 @@ def test_pod_ip_is_released_and_reused(plan: Plan, churn: PodChurn, evidence: Ev
 
 
 def reuse_pod_ip(churn: PodChurn, region: str, node: str, observers: Sequence[ProbePod], budget: timedelta) -> None:
-    """Create and delete a pod, then request its IP for a new pod, monitoring reachability at each step."""
-    first = churn.start(region, node)
+    """Delete a temporary pod, then request its IP for a new pod, monitoring reachability at each step."""
+    first = churn.reuse_or_start(region, node)
     subject = Subject(f"first pod at {first.address}", RegionRef(first.region))
     churn.await_convergence(subject, observers, churn.reachable(first), appears=True, budget=budget)
     churn.stop(first)

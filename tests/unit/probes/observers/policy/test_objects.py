@@ -264,7 +264,7 @@ def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkey
     plan = mesh.fleet.plan
     budgets = replace(plan.budgets, pod_ready=timedelta(minutes=1))
     mesh.fleet = replace(mesh.fleet, plan=replace(plan, budgets=budgets))
-    outcomes, unused_at_scan = [ProbeOutcome.PROHIBITED, ProbeOutcome.DROPPED, ProbeOutcome.OPEN], []
+    outcomes, unused_at_scan = [ProbeOutcome.PROHIBITED, ProbeOutcome.DROPPED, ProbeOutcome.OPEN] * 2, []
 
     def quick_probe(_mesh, _endpoints, declared, **_options):
         assert {flow.port for flow in declared} == {26257}
@@ -273,7 +273,25 @@ def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkey
     monkeypatch.setattr(flows, "quick_probe", quick_probe)
     monkeypatch.setattr(enforcement, "sweep_ports", lambda *_: unused_at_scan.append(len(outcomes)) or SweepResults(()))
     observe_enforcement(mesh, probe_set)
-    assert unused_at_scan == [0]
+    assert unused_at_scan == [0]  # the first pods, and then the recreated ones
+
+
+def test_recreated_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh):
+    mesh, probe_set = loopback_mesh
+
+    def refuse(_path, _changes):
+        raise ApiError("us-east-1", "PATCH pods", 403, "forbidden")
+
+    mesh.cluster("us-east-1").patch = refuse
+    facts = observe_enforcement(mesh, probe_set)
+
+    def targets(mode):
+        return {facts.participants[trial.target] for trial in facts.trials if trial.mode is mode}
+
+    assert [gap.region for gap in facts.gaps_naming("changes")] == ["us-east-1"]
+    assert [each.region for each in targets(ProbeMode.LABELLED_LATER)] == ["us-east-2"]
+    assert {each.region for each in targets(ProbeMode.AFTER_RESTART) & targets(ProbeMode.DIRECT)} == set(mesh.regions)
+    assert not targets(ProbeMode.LABELLED_LATER) & targets(ProbeMode.DIRECT)
 
 
 def test_probes_all_roles_and_deletes_pods(loopback_mesh):
