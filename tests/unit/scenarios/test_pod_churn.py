@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from tenacity import wait_fixed, wait_none
@@ -190,3 +191,25 @@ def test_client_pods_are_not_observers():
     client = replace(PODS[-1], name="client", namespace="web", client_only=True)
     churn = PodChurn(FakeMesh(), ProbeSet("run-1", "meshproof", "", (*PODS, client)))
     assert churn.remote_observers(outside="east") == (PODS[-1],)
+
+
+@pytest.mark.parametrize(
+    ("node", "metadata", "restarts", "is_reused"),
+    [
+        ("east-1", {}, 0, True),
+        ("east-2", {}, 0, False),
+        ("east-1", {"deletionTimestamp": "2026-11-22T11:00:00Z"}, 0, False),
+        ("east-1", {}, 1, False),
+    ],
+)
+def test_reuses_only_an_intact_pod_on_the_same_node(churn, node, metadata, restarts, is_reused):
+    left, mesh = PODS[0], Mock()
+    churn._created, churn._started = True, {left.name: left}
+    containers = [{"ready": True, "restartCount": restarts}]
+    status = {"phase": "Running", "podIP": str(left.address), "containerStatuses": containers}
+    mesh.cluster().items.return_value = [{"metadata": {"name": left.name, **metadata}, "status": status}]
+    successor = PodChurn(mesh, ProbeSet("run-1", "meshproof", "", PODS))
+    successor.start, successor.stop = Mock(), Mock()
+    successor.take_over(churn)
+    assert successor.reuse_or_start("east", node) == (left if is_reused else successor.start.return_value)
+    assert successor.stop.called is not is_reused
