@@ -30,6 +30,7 @@ from meshproof.lab.tools.bench_checkout import (
     Checkout,
     Timing,
     export_baseline,
+    pods_created,
 )
 from meshproof.lab.tools.bench_relay import delayed_environment
 from meshproof.lab.tools.bench_tenants import ApiDouble, add_tenants, tenant_objects
@@ -54,10 +55,12 @@ METRICS = {
     "suites_cpu_s": Metric("CPU time of the runner: pytest and its child processes", speedup=2),
     "suites_machine_cpu_s": Metric("CPU time of the machine, the lab included"),
     "suites_traffic_mb": Metric("probe traffic"),
+    "suites_pods": Metric("pods created, as counted by the API servers", speedup=2),
     "remote_s": Metric("the same with an 80 ms round trip to the API servers"),
     "remote_cpu_s": Metric("CPU time of the runner"),
     "remote_machine_cpu_s": Metric("CPU time of the machine"),
     "remote_traffic_mb": Metric("probe traffic"),
+    "remote_pods": Metric("pods created"),
     **{
         f"scale_{cni}_{unit}": metric
         for cni in SCALE_PROFILES
@@ -90,7 +93,8 @@ METRICS = {
     "ranges_rows": Metric("rows that the server returns", limit=100_000),
     "ranges_facts_mb": Metric("size of those facts"),
     "polling_logins": Metric("SQL logins in 15 s of waiting for an under-replicated database", limit=1),
-    "polling_scrapes": Metric("scrapes of its nine nodes in that time", limit=18),
+    "polling_scrapes": Metric("scrapes of the metrics of its nine nodes in that time", limit=18),
+    "polling_health_requests": Metric("requests to their health endpoints", limit=18),
     "verify_s": Metric("`make verify`"),
     "test_s": Metric("`make test`", speedup=4),
     "kubeadm_up_s": Metric("`meshproof lab up lab:kubeadm`", limit=90),
@@ -144,13 +148,17 @@ class Bench:
         for checkout, samples in self._trees():
             with checkout.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
                 checkout.run_suites(lab, WARM_UP)
+                admin_kubeconfig = lab.with_name("kubeconfig")
+                earlier_pods = pods_created(admin_kubeconfig)
                 timing, report = checkout.run_suites(environment)
+                pods = pods_created(admin_kubeconfig) - earlier_pods
             verdicts.append({row["id"]: row["verdict"] for row in report["requirements"]})
             sample = {
                 "s": timing.wall_s,
                 "cpu_s": timing.cpu_s,
                 "machine_cpu_s": timing.machine_cpu_s,
                 "traffic_mb": report["run"]["probe_bytes"] / 1e6,
+                "pods": pods,
             }
             yield samples, {f"{name}_{unit}": value for unit, value in sample.items()}
         self.verdict_changes |= changed_verdicts(*verdicts)

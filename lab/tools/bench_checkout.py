@@ -12,9 +12,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cache
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+from prometheus_client.parser import text_string_to_metric_families
+from urllib3.exceptions import HTTPError
+
+from meshproof.kube.config import read_kubeconfig
+from meshproof.kube.transport import Transport
 from meshproof.storage.cache import cache_directory
 
 BASELINE = "cbe10c08"
@@ -134,6 +140,31 @@ def export_baseline(commit: str) -> Checkout:
             Path(scratch, "tree").rename(root)
     baseline.run("sh", ".ci/setup.sh")
     return baseline
+
+
+def pods_created(kubeconfig: Path) -> int:
+    """Return how many pods the API servers of all contexts have created since they started. Raises `BenchError`."""
+    contexts = read_kubeconfig(str(kubeconfig)).contexts
+    return sum(count_pod_creations(_api_metrics(kubeconfig, context)) for context in contexts)
+
+
+def count_pod_creations(metrics: str) -> int:
+    """Count the pods that any client or controller has created, in the text of an API server's /metrics."""
+    creation = {"verb": "POST", "resource": "pods", "subresource": "", "dry_run": "", "code": "201"}
+    requests = "\n".join(line for line in metrics.splitlines() if line.startswith("apiserver_request_total{"))
+    samples = (sample for family in text_string_to_metric_families(requests) for sample in family.samples)
+    return sum(int(sample.value) for sample in samples if creation.items() <= sample.labels.items())
+
+
+def _api_metrics(kubeconfig: Path, context: str) -> str:
+    try:
+        with Transport(str(kubeconfig), context) as api:
+            response = api.request("GET", "/metrics", timeout=60)
+    except HTTPError as error:
+        raise BenchError(f"cannot read the metrics of the API server of {context}: {error}") from error
+    if response.status != HTTPStatus.OK:
+        raise BenchError(f"cannot read the metrics of the API server of {context}: status {response.status}")
+    return response.data.decode()
 
 
 def _children_seconds() -> float:

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from meshproof.lab.tools import bench
-from meshproof.lab.tools.bench_checkout import BenchError, export_baseline
+from meshproof.lab.tools.bench_checkout import BenchError, count_pod_creations, export_baseline
 from meshproof.lab.tools.bench_relay import delayed_environment
 
 
@@ -33,6 +33,18 @@ def test_report_names_changed_verdicts() -> None:
     )
     report = bench.as_markdown(bench.as_data(bench.Bench("aws-calico", {}, {"suites_s": [1.0]}, changes), {}))
     assert report.endswith("baseline: B (met, now violated); C (met, now absent); E (absent, now violated).\n")
+
+
+@pytest.mark.parametrize(
+    "other", [{"dry_run": "All"}, {"code": "403"}, {"subresource": "binding"}, {"resource": "services"}]
+)
+def test_only_created_pods_are_counted(other: dict[str, str]) -> None:
+    line = (
+        'apiserver_request_total{{code="{code}",component="apiserver",dry_run="{dry_run}",group="",'
+        'resource="{resource}",scope="resource",subresource="{subresource}",verb="POST",version="v1"}} 7\n'
+    )
+    created = {"code": "201", "dry_run": "", "resource": "pods", "subresource": ""}
+    assert count_pod_creations(line.format_map(created) + line.format_map(created | other)) == 7
 
 
 def test_missing_baseline_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

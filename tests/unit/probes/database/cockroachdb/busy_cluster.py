@@ -13,7 +13,7 @@ from unittest.mock import Mock, patch
 
 from meshproof.model.facts import COCKROACHDB, Database
 from meshproof.polling import poll
-from meshproof.probes.database.cockroachdb import adapter, rebalancing
+from meshproof.probes.database.cockroachdb import adapter, console, rebalancing
 from meshproof.storage.serialization import to_json
 from tests.topologies import aws_calico
 from tests.unit.probes.database.cockroachdb import conftest
@@ -84,7 +84,12 @@ def measure_polling(folder):
         closing(conftest.adapter(plan, ports, certificates)) as client,
     ):
         poll(client.unhealthy_reason, until=lambda reason: not reason, within=timedelta(seconds=15))
-    return {"polling_logins": len(cluster.admit.mock_calls), "polling_scrapes": len(cluster.page.mock_calls)}
+    scrapes = sum(console.METRICS in call.args for call in cluster.page.mock_calls)
+    return {
+        "polling_logins": len(cluster.admit.mock_calls),
+        "polling_scrapes": scrapes,
+        "polling_health_requests": len(cluster.page.mock_calls) - scrapes,
+    }
 
 
 if __name__ == "__main__":

@@ -1,15 +1,17 @@
 """A large, busy cluster is read sparingly, and no value from its rows is kept."""
 
 import logging
+from collections import Counter
 from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from itertools import permutations
+from unittest.mock import Mock
 
 import pytest
 
 from meshproof.model.verdict import Outcome
-from meshproof.probes.database.cockroachdb import ranges, rebalancing
+from meshproof.probes.database.cockroachdb import console, ranges, rebalancing
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Range
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, adapter
 from tests.unit.probes.database.cockroachdb.test_cockroachdb import JUDGES, lost_with, newest_release
@@ -115,10 +117,12 @@ def test_an_unhealthy_cluster_is_not_asked_again_before_its_metrics_change(clust
     with closing(database):
         assert database.unhealthy_reason() == ""
         cluster.nodes[0].underreplicated = 2
+        cluster.page = Mock(wraps=cluster.page)
         reason = database.unhealthy_reason()
         cluster.executed.clear()
         assert database.unhealthy_reason() == reason == "2 ranges are under-replicated or unavailable"
         assert cluster.executed == []
+        assert Counter(call.args[-1] for call in cluster.page.mock_calls) == {console.METRICS: 9, console.READY: 9}
 
 
 @newest_release
