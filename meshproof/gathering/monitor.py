@@ -142,7 +142,7 @@ def _is_own(item: KubeObject) -> bool:
 
 
 class ChangeMonitor:
-    """Keeps the change log current, with one thread per cluster, until it is stopped or the log is closed."""
+    """Keeps the change log current until it is stopped or the log is closed. One thread per cluster reconnects."""
 
     def __init__(self, clusters: Clusters, change_log: ChangeLog) -> None:
         self._clusters = clusters
@@ -155,6 +155,7 @@ class ChangeMonitor:
 
     def start(self) -> None:
         """Start following the clusters."""
+        threading.Thread(target=self._keep_flushing, name="changes", daemon=True).start()
         for region in self._clusters.regions:
             threading.Thread(target=self._follow, args=(region,), name=f"changes-{region}", daemon=True).start()
 
@@ -181,12 +182,20 @@ class ChangeMonitor:
     def _running(self) -> bool:
         return not (self._stopped.is_set() or self._log.closed)
 
+    def _keep_flushing(self) -> None:
+        while self._running:
+            pause = RECONNECT_INTERVAL
+            with ignore_errors("writing the changes", OSError):
+                self.flush()
+                pause = POLL_INTERVAL
+            self._stopped.wait(pause.total_seconds())
+
     def _follow(self, region: str) -> None:
         while self._running:
             with ignore_errors(f"following the changes of {region}", ProbeError, OSError):
                 view = self._connect(region)
-                while self._running and view.is_current(PODS, NODES):
-                    self.flush()
+                self.flush()
+                while not self._stopped.is_set() and view.is_current(PODS, NODES):
                     self._stopped.wait(POLL_INTERVAL.total_seconds())
                 self.flush()
                 if view.is_watch_denied(PODS, NODES):

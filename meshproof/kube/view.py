@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from http import HTTPStatus
+from itertools import takewhile
 from typing import Protocol
 
 from meshproof.kube.errors import ApiError
@@ -153,7 +154,7 @@ class Informer:
     def changes(self, since: float) -> list[Change]:
         """Return the changes that were seen after a time."""
         with self._lock:
-            return [change for change in self._changes if change.at >= since]
+            return list(takewhile(lambda change: change.at >= since, reversed(self._changes)))[::-1]
 
     def synchronize(self) -> None:
         """List the kind unless it is current. Concurrent callers share one list, or its ApiError."""

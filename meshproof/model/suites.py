@@ -47,7 +47,12 @@ def added_suites() -> tuple[Path, ...]:
 
 def is_suite(folder: Path) -> bool:
     """Return whether a folder is a built-in or added suite."""
-    return folder.resolve() in _added.values() or folder.resolve().parent == SUITES.resolve()
+    return is_built_in(folder) or folder.resolve() in _added.values()
+
+
+def is_built_in(folder: Path) -> bool:
+    """Return whether a folder is a built-in suite."""
+    return folder.resolve().parent == SUITES.resolve()
 
 
 def import_suite_module(path: Path) -> ModuleType:

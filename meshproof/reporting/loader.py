@@ -1,10 +1,10 @@
 """Read and validate the folder of a finished run."""
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar, cast
 
 from pydantic import ValidationError
 
@@ -29,6 +29,7 @@ class FinishedRun:
 
     folder: Path
     compliance: Compliance
+    _families: dict[str, Any] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property
     def fleet(self) -> Fleet | None:
@@ -36,8 +37,10 @@ class FinishedRun:
         return read_optional(self.folder / "fleet.json", Fleet)
 
     def facts(self, family: str, kind: type[F]) -> F | None:
-        """Read a family of facts; None if it was not gathered or has another version's format."""
-        return read_optional(facts_file(self.folder / "facts", family), kind)
+        """Read a family of facts, once; None if it was not gathered or has another version's format."""
+        if family not in self._families:
+            self._families[family] = read_optional(facts_file(self.folder / "facts", family), kind)
+        return cast(F | None, self._families[family])
 
 
 def read_optional(path: Path, kind: type[F]) -> F | None:

@@ -20,7 +20,7 @@ from meshproof.analysis.policy.conformance.observed import (
     intent_of,
     role_of,
 )
-from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import shared_predictor
 from meshproof.analysis.policy.conformance.scans import ingress_coverage, scan_findings, scans_from
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import (
@@ -49,7 +49,7 @@ def test_undeclared_ports_are_denied(
 def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that only the declared ports are open between database pods (NET-POL-007)."""
     names = [region.name for region in plan.regions]
-    predictor = PolicyPredictor(plan, policies, enforcement.participants)
+    predictor = shared_predictor(policies, plan, enforcement.participants)
     excess, unknown = remainder_findings(plan, policies, enforcement, None)
     senders = {flow.source for flow in observed_flows(enforcement) if flow.source.kind is PeerKind.MEMBER}
     without_listeners = {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
@@ -87,7 +87,7 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
 def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
-    predictor = PolicyPredictor(plan, policies, enforcement.participants)
+    predictor = shared_predictor(policies, plan, enforcement.participants)
     scans = scans_from(enforcement, role="")
     open_ports, scan_gaps = scan_findings(scans, predictor)
     coverage, scan_remarks = ingress_coverage(scans, enforcement, predictor)
@@ -153,7 +153,7 @@ def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement
             for flow in _undeclared_flows(plan, enforcement)
             if role_of(flow.source) == DATABASE and role_of(flow.target) != DATABASE
         ],
-        PolicyPredictor(plan, policies, enforcement.participants),
+        shared_predictor(policies, plan, enforcement.participants),
         enforcement,
         expected="database pods reach only the declared destinations and cluster DNS",
         key=lambda flow: (flow.source.region, flow.target.kind),

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import sys
+from pathlib import Path
+from unittest.mock import Mock
+
 import pytest
 
 from meshproof.fixtures.checks import all_checks
+from meshproof.fixtures.requirements import pytest_ignore_collect
 from meshproof.lab.cluster.profiles import PROFILES
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.suites import suite_modules
+from meshproof.model.suites import SUITES, suite_modules
 
 
 def checks():
@@ -23,6 +28,23 @@ def test_every_check_has_one_known_requirement():
     for name, _, marks, _ in checks():
         assert len(marks) == 1, name
         assert marks[0] in known, name
+
+
+def is_ignored(path, *requirements):
+    return pytest_ignore_collect(path, Mock(option=Mock(requirement=requirements)))
+
+
+def test_every_check_is_collected_when_its_requirement_is_selected():
+    for name, _, (requirement,), _ in checks():
+        path = Path(sys.modules[name.rpartition(".")[0]].__file__)
+        assert not is_ignored(path, requirement), f"{name} must spell out its requirement id"
+
+
+def test_only_built_in_files_of_other_requirements_are_ignored(tmp_path):
+    assert is_ignored(SUITES / "routing/test_bgp.py", "SEC-TLS-012")
+    assert not is_ignored(SUITES / "routing/test_bgp.py", "SEC-TLS-012", "NET-ROUTE")
+    assert not is_ignored(SUITES / "routing/test_bgp.py")
+    assert not is_ignored(tmp_path / "test_team.py", "SEC-TLS-012")
 
 
 def test_no_check_repeats_its_title():

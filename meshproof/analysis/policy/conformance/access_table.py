@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from meshproof.analysis.policy.conformance.flows import group_by_peers, observed_flows
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, intent_of, is_intended
-from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor, shared_predictor
 from meshproof.model.facts import Enforcement, Policies
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
@@ -20,7 +20,7 @@ _HEADER = (
 
 def render_access_table(plan: Plan, policies: Policies, enforcement: Enforcement) -> str:
     """Render all direct probes as Markdown, with mismatches first."""
-    predictor = PolicyPredictor(plan, policies, enforcement.participants)
+    predictor = shared_predictor(policies, plan, enforcement.participants)
     flows = [flow for flow in observed_flows(enforcement) if flow.direct]
     rows = [_row(plan, predictor, pair, group) for pair, group in group_by_peers(flows).items()]
     differing = [row for row in rows if row.differs]

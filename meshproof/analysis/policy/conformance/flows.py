@@ -11,7 +11,7 @@ from meshproof.analysis.policy.conformance.observed import (
     is_intended,
     resolve_trials,
 )
-from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor, shared_predictor
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Enforcement, FlowTrial, Gap, PeerKind, Policies, ProbeMode, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings
@@ -105,7 +105,7 @@ def check_allowed(
     `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
     `expected` and `what` are passed to `conclude`.
     """
-    predictor, paths = PolicyPredictor(plan, policies, enforcement.participants), working_paths(enforcement)
+    predictor, paths = shared_predictor(policies, plan, enforcement.participants), working_paths(enforcement)
     representative, unrepresentative = split_representative(flows, predictor)
     passed: list[ObservedFlow] = []
     blocked: list[ObservedFlow] = []

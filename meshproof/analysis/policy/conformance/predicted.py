@@ -43,6 +43,7 @@ from meshproof.analysis.policy.port_classes import partition_ports
 from meshproof.analysis.policy.read import snapshot_of
 from meshproof.analysis.policy.sets import address_number, dual_stack_set, parse_cidr
 from meshproof.analysis.scope import is_probe
+from meshproof.model.cache import cached_on_facts
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, ProbeMode, ProbeOutcome
 from meshproof.model.formatting import format_list
@@ -99,7 +100,7 @@ class PolicyPredictor:
         self._participants = participants
         self._substitutes = substitutes or {}
         self._probes_listed = probes_listed
-        self._admitting: dict[tuple[str, str, str], str] = {}
+        self._admitting: dict[tuple[str, str, str, str, int], str] = {}
         self._cache: dict[tuple[int, int, str, int], Decision | None] = {}
 
     @cached_property
@@ -351,7 +352,7 @@ class PolicyPredictor:
             return ""
         if not (is_intended(intent, flow) and self.denies(flow)):
             return ""
-        key = source.role, source.region, flow.target.region
+        key = source.role, source.region, flow.target.region, flow.target.role, flow.trial.port
         if key not in self._admitting:
             pod, target = self._endpoint(source), self._endpoint(flow.target)
             others = tuple(each for each in self._snapshot.endpoints if each is not pod)
@@ -383,6 +384,12 @@ class PolicyPredictor:
         # Use the planned role labels; NET-POL-002 verifies that the real pods have them.
         labels = {**real.labels, **intent_of(self.plan).labels(DATABASE, participant.region)}
         return replace(real, name=participant.name, node=participant.node, labels=labels)
+
+
+@cached_on_facts
+def shared_predictor(policies: Policies, plan: Plan, participants: tuple[Participant, ...]) -> PolicyPredictor:
+    """Return one predictor for all checks of the same facts, so that each flow is evaluated once."""
+    return PolicyPredictor(plan, policies, participants)
 
 
 def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:

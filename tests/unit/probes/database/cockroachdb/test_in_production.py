@@ -117,12 +117,13 @@ def test_an_unhealthy_cluster_is_not_asked_again_before_its_metrics_change(clust
     with closing(database):
         assert database.unhealthy_reason() == ""
         cluster.nodes[0].underreplicated = 2
-        cluster.page = Mock(wraps=cluster.page)
+        get = Mock(wraps=console.https_get)
+        monkeypatch.setattr(console, "https_get", get)
         reason = database.unhealthy_reason()
         cluster.executed.clear()
         assert database.unhealthy_reason() == reason == "2 ranges are under-replicated or unavailable"
         assert cluster.executed == []
-        assert Counter(call.args[-1] for call in cluster.page.mock_calls) == {console.METRICS: 9, console.READY: 9}
+        assert Counter(call.args[4] for call in get.mock_calls) == {console.METRICS: 9, console.READY: 9}
 
 
 @newest_release
