@@ -9,13 +9,14 @@ probe pod, which excludes policy as the cause of a drop. Packets with the real s
 
 import secrets
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE
+from meshproof.polling import poll
 from meshproof.probes.observers.mtu.crafted_packets import build_udp_packet
 from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowSpec, TrialBatch, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
@@ -63,13 +64,28 @@ def probe_node_ports(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
     precheck = quick_probe(clusters, matrix.endpoints, controls, timeout=TIMEOUT_S)
     results = dict(zip(controls, precheck.trials, strict=True))
     reachable = {control for control, trial in results.items() if trial.outcome is ProbeOutcome.OPEN}
-    batch = probe_flows(clusters, matrix.endpoints, [bypass.flow for bypass in bypasses if bypass.control in reachable])
+    flows = [bypass.flow for bypass in bypasses if bypass.control in reachable]
+    batch = _probe_new_services(clusters, matrix, flows) if flows else TrialBatch(())
     gaps = dict.fromkeys(
         _skipped_gap(bypass, results[bypass.control], precheck.unhealthy)
         for bypass in bypasses
         if bypass.control not in reachable
     )
     return TrialBatch(batch.trials, batch.unhealthy, (*batch.gaps, *gaps))
+
+
+def _probe_new_services(clusters: Clusters, matrix: FlowMatrix, flows: Sequence[FlowSpec]) -> TrialBatch:
+    """Probe until no flow is refused, or one passes. Some policy engines refuse too, so a timeout is not an error.
+
+    The targets' Services are newer than those of the controls, and a node refuses a NodePort until it has its rules.
+    """
+
+    def is_final(batch: TrialBatch) -> bool:
+        outcomes = {trial.outcome for trial in batch.trials}
+        return ProbeOutcome.OPEN in outcomes or ProbeOutcome.REFUSED not in outcomes
+
+    budget = clusters.fleet.plan.budgets.convergence
+    return poll(lambda: probe_flows(clusters, matrix.endpoints, flows), until=is_final, within=budget)
 
 
 def _skipped_gap(bypass: _Bypass, control: FlowTrial, unhealthy: frozenset[int]) -> Gap:

@@ -141,9 +141,9 @@ def unprivileged_ports(policy: PolicyPlan) -> tuple[int, ...]:
 def deployed_test_pods(clusters: Clusters, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
     """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
 
-    Each region uses two nodes, each with a probe pod. The first has the pod to relabel. The second has a pod of every
-    other role that names no namespace and, without real pods to send from, a database test pod. One of the two has a
-    pod without a role. For a full port scan, so has every other node of a database pod.
+    Each region uses two nodes, each with a probe pod. One has a pod without a role and the pod to relabel. Without
+    real pods to send from, the other has a database test pod. The second has a pod of every other role that names no
+    namespace. For a full port scan, every other node of a database pod gets a pod without a role.
 
     Raises:
         ProbeError: no test pod started.
@@ -154,11 +154,10 @@ def deployed_test_pods(clusters: Clusters, probe_set: ProbeSet) -> Iterator[Poli
     gaps: list[Gap] = []
     database_nodes = clusters.observe_regions(partial(_database_nodes, policy), gaps, "pods to scan", (INGRESS_SCANS,))
     planned: list[PolicyPod] = []
-    extras: list[PolicyPod] = []
     for region in clusters.regions:
-        if nodes := pick_nodes(probe_set, region):
+        if pick_nodes(probe_set, region):
             planned += _matrix_pods(clusters.fleet, probe_set, region, database_nodes.get(region, ()), scans=scans)
-            extras.append(define_test_pod(clusters.fleet, region, nodes[0], "", kind=PeerKind.NO_ROLE))
+    extras = _pods_to_relabel(clusters.fleet, planned)
     try:
         pod_set = _start_all(clusters, policy, probe_set, planned, extras)
         yield replace(pod_set, gaps=(*pod_set.gaps, *gaps)) if scans else pod_set
@@ -261,10 +260,10 @@ def _matrix_pods(
 ) -> Iterator[PolicyPod]:
     """Define the pods of a region that has probe pods. The one without a role also scans the database on its node."""
     policy, nodes = intent_of(fleet.plan), pick_nodes(probe_set, region)
-    if not any(probe_set.entering(region, node) for node in database_nodes):
-        yield define_test_pod(fleet, region, nodes[1], DATABASE)
     to_scan = {pod.node for pod in probe_set.on_pods() if scans and pod.region == region and pod.node in database_nodes}
-    no_role_node = next((node for node in nodes if node in to_scan), nodes[0])
+    no_role_node, other_node = sorted(nodes, key=lambda node: node not in to_scan)
+    if not any(probe_set.entering(region, node) for node in database_nodes):
+        yield define_test_pod(fleet, region, other_node, DATABASE)
     no_role = define_test_pod(fleet, region, no_role_node, "", kind=PeerKind.NO_ROLE)
     yield _with_node_ports(fleet, replace(no_role, net_raw=may_spoof(fleet)), (undeclared_port(policy),))
     for role in policy.roles:
@@ -272,6 +271,15 @@ def _matrix_pods(
             yield define_test_pod(fleet, region, nodes[1], role.name)
     for node in sorted(to_scan - {no_role_node}):
         yield replace(define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE), scan_only=True)
+
+
+def _pods_to_relabel(fleet: Fleet, planned: Sequence[PolicyPod]) -> list[PolicyPod]:
+    """Define one next to each region's pod without a role, which probes the NodePort of its replacement.
+
+    A firewall may close the NodePorts of other nodes, and it is the target's own node that policy always admits.
+    """
+    sources = (each.pod for each in planned if each.kind is PeerKind.NO_ROLE and not each.scan_only)
+    return [define_test_pod(fleet, pod.region, pod.node, "", kind=PeerKind.NO_ROLE) for pod in sources]
 
 
 def _database_nodes(policy: PolicyPlan, cluster: Cluster) -> set[str]:

@@ -1,7 +1,9 @@
 """Tests for the flows and controls of the NodePort bypass probe."""
 
 from dataclasses import replace
+from datetime import timedelta
 from ipaddress import IPv4Address
+from unittest.mock import Mock
 
 import pytest
 
@@ -96,3 +98,22 @@ def test_closed_node_port_needs_healthy_source(matrix, monkeypatch, outcome, unh
 
     monkeypatch.setattr("meshproof.probes.observers.policy.flows._try_once", try_once)
     assert {gap.parts for gap in probe_node_ports(None, matrix).gaps} == {(part,)}
+
+
+@pytest.mark.parametrize(
+    "rounds",
+    [
+        pytest.param([("dropped", "refused"), ("dropped", "open")], id="a late Service hides no bypass"),
+        pytest.param([("refused", "refused"), ("dropped", "dropped")], id="denied"),
+        pytest.param([("open", "refused")], id="a bypass is not probed again"),
+    ],
+)
+def test_refused_node_ports_are_probed_again(matrix, monkeypatch, rounds):
+    def batch(outcomes):
+        return TrialBatch(tuple(FlowTrial(1, 0, "TCP", SQL, ProbeOutcome(each)) for each in outcomes))
+
+    mesh, module = Mock(), probe_node_ports.__module__
+    mesh.fleet.plan.budgets.convergence = timedelta(minutes=1)
+    monkeypatch.setattr(f"{module}.quick_probe", lambda _mesh, _ends, controls, **_: batch(["open"] * len(controls)))
+    monkeypatch.setattr(f"{module}.probe_flows", Mock(side_effect=map(batch, rounds)))
+    assert probe_node_ports(mesh, matrix) == batch(rounds[-1])

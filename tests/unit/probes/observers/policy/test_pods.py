@@ -39,6 +39,17 @@ def test_every_scanned_node_has_one_pod_without_a_role(mesh, database, scans, ex
     assert [(each.pod.node, each.scan_only) for each in planned if not each.role] == expected
 
 
+@pytest.mark.parametrize("database", [{"n1"}, {"n2"}, {"n2", "n3"}, {"n3"}])
+def test_the_node_port_target_shares_a_node_with_its_source_but_not_with_its_peer(mesh, monkeypatch, database):
+    monkeypatch.setattr(pods, "_database_nodes", lambda *_: database)
+    monkeypatch.setattr(pods, "_start_all", lambda *arguments: pods.PolicyPodSet(*arguments[-2:]))
+    mesh.port_scan_width = "all"
+    with pods.deployed_test_pods(mesh, probes()) as pod_set:
+        (target,) = pod_set.to_relabel
+    nodes = {each.role: each.pod.node for each in pod_set.test_pods if not each.scan_only}
+    assert nodes[""] == target.pod.node != nodes["database"]
+
+
 @pytest.mark.parametrize(("may_enter", "database", "count"), [(True, {"n3"}, 0), (True, (), 1), (False, {"n3"}, 1)])
 def test_a_database_test_pod_sends_if_no_real_one_can(mesh, may_enter, database, count):
     planned = pods._matrix_pods(mesh.fleet, probes(may_enter=may_enter), REGION, database, scans=True)
