@@ -10,8 +10,10 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Protocol
 
+from meshproof.lab.topology import LabRegion
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding
 
 
 class FaultError(Exception):
@@ -75,7 +77,7 @@ class Control(Protocol):
 
 
 class Step(Protocol):
-    """One reversible change to a lab."""
+    """One reversible change to a lab. Its attribute `node`, `location` or `region`, if any, says where."""
 
     def apply(self, control: Control) -> Any:
         """Make the change and return the state that `heal` needs. Raises `FaultError` if the change is rejected."""
@@ -230,9 +232,28 @@ class Fault:
     options: tuple[str, ...] = ()
     parts: tuple["Fault", ...] = ()
 
-    def is_placed(self, places: Sequence[str]) -> bool:
-        """Return whether the subjects of the requirement's violations agree with `place`."""
-        return not self.place or (len(places) == 1 and fnmatchcase(places[0], self.place))
+    @property
+    def regions(self) -> frozenset[str]:
+        """The regions in which the steps act; none if a step chooses its own, or acts outside of them."""
+        regions = frozenset(map(_region_of, self.steps))
+        return frozenset() if "" in regions else regions
+
+    def is_placed(self, violations: Sequence[Finding]) -> bool:
+        """Return whether `place` is the violations' only subject or, without one, a reader finds one of `regions`."""
+        if self.place:
+            subjects = {each.subject for each in violations}
+            return len(subjects) == 1 and fnmatchcase(subjects.pop(), self.place)
+        text = " ".join(f"{each.subject} {each.observed}" for each in violations)
+        return not self.regions or any(region in text for region in self.regions)
+
+
+def _region_of(step: Step) -> str:
+    if node := getattr(step, "node", None):
+        return str(node.region)
+    if location := getattr(step, "location", ""):
+        return location.partition("/")[0] if "/" in location else ""
+    region = getattr(step, "region", "")
+    return region.name if isinstance(region, LabRegion) else region
 
 
 def together(*faults: Fault) -> Fault:

@@ -17,6 +17,7 @@ from pathlib import Path
 from meshproof.lab.faults import CATALOGUES
 from meshproof.lab.faults.model import Fault
 from meshproof.lab.tools.proof import FaultTrial, read_proof
+from meshproof.lab.tools.prove import SURVIVAL_AREA
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.formatting import grouped
 from meshproof.storage.files import write_text
@@ -77,7 +78,7 @@ def _faults() -> dict[tuple[str, str], Fault]:
 
 
 def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
-    whole = [trial for trial in trials if not trial.narrow]
+    whole = [trial for trial in trials if _scope(trial) == "whole"]
     proven, tried = {trial.requirement for trial in trials if trial.passed}, {trial.name for trial in trials}
     totals = {
         "Requirements with a detected fault": f"{len(proven)} of {len(load_catalogue().requirements)}",
@@ -109,16 +110,23 @@ def _rows(
         yield f"{reason}: [`{name}`](../../{file})", "a test instead", ""
     own = [trial for trial in trials if trial.requirement == requirement]
     for trial in own:
-        yield f"`{trial.name}`: {faults[trial.profile, trial.name].summary}", _result(trial), _places(trial)
+        fault = faults[trial.profile, trial.name]
+        yield f"`{trial.name}`: {fault.summary}", _result(trial, fault), _places(trial)
     names = {fault.name for fault in faults.values() if fault.requirement == requirement}
     if not_run := sorted(names - {trial.name for trial in own}):
         yield ", ".join(f"`{name}`" for name in not_run), "*not run*", ""
 
 
-def _result(trial: FaultTrial) -> str:
-    scope = "batch" if trial.batch else "narrow" if trial.narrow else "whole"
-    result = trial.summary if trial.passed else f"**{trial.summary}**"
-    return f"{result} ({trial.profile}, {scope}{', events' if trial.events else ''})"
+def _scope(trial: FaultTrial) -> str:
+    if trial.batch:
+        return "batch"
+    return "narrow" if trial.narrow or trial.requirement.startswith(SURVIVAL_AREA) else "whole"
+
+
+def _result(trial: FaultTrial, fault: Fault) -> str:
+    where = " at its place" if fault.place else " in its region" if fault.regions else ""
+    result = trial.summary + where if trial.passed else f"**{trial.summary}**"
+    return f"{result} ({trial.profile}, {_scope(trial)}{', events' if trial.events else ''})"
 
 
 def _places(trial: FaultTrial) -> str:

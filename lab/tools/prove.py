@@ -1,6 +1,6 @@
 """Prove that every check can fail: plant each fault in a lab, run the suites, and compare the verdicts.
 
-A fault is detected if its requirement is violated, at its `place` if it has one. Any other failing requirement outside
+A fault is detected if its requirement is violated, at its `place` or in its region. Any other failing requirement outside
 `Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of
 unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
@@ -42,7 +42,7 @@ from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import grouped
-from meshproof.model.verdict import Outcome, Verdict
+from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.scenarios.survival.experiments import experiments_for, plan_experiments
@@ -116,21 +116,24 @@ class SuiteRun:
             if test["verdict"] == verdict.value
         }
 
+    def violations(self, requirement: str) -> list[Finding]:
+        """Return a requirement's violations. Only the evidence tells them from gaps."""
+        paths = (each["path"] for row in self.rows if row["id"] == requirement for each in row["evidence"])
+        files = (self.folder / path for path in paths if path.endswith("/verdict.json"))
+        return [finding for file in files for finding in from_json(Verdict, file.read_bytes()).violations]
+
     def places(self, requirement: str) -> list[str]:
-        """Return the distinct subjects of a requirement's violations. Only the evidence tells them from gaps."""
-        files = (
-            self.folder / each["path"] for row in self.rows if row["id"] == requirement for each in row["evidence"]
-        )
-        verdicts = (from_json(Verdict, file.read_bytes()) for file in files if file.name == "verdict.json")
-        return sorted({str(finding.subject) for verdict in verdicts for finding in verdict.violations})
+        """Return the distinct subjects of a requirement's violations."""
+        return sorted({str(finding.subject) for finding in self.violations(requirement)})
 
     def has_found(self, fault: Fault) -> bool:
-        """Return whether the fault's requirement is violated, at its place if it has one. Prints any other place."""
-        places = self.places(fault.requirement)
-        misplaced = not fault.is_placed(places)
-        if misplaced and places:
-            print(f"{fault.name}: expected the place {fault.place}, found {'; '.join(places)}", flush=True)
-        return self.failing.get(fault.requirement) == Outcome.VIOLATED.value and not misplaced
+        """Return whether the fault's requirement is violated where the fault is. Prints any other place."""
+        if self.failing.get(fault.requirement) != Outcome.VIOLATED.value:
+            return False
+        if not (placed := fault.is_placed(self.violations(fault.requirement))):
+            expected, found = fault.place or " or ".join(sorted(fault.regions)), self.places(fault.requirement)
+            print(f"{fault.name}: expected the place {expected}, found {'; '.join(found)}", flush=True)
+        return placed
 
     @property
     def causes(self) -> list[dict[str, Any]]:

@@ -271,7 +271,7 @@ def test_pod_ip_is_released_and_reused(plan: Plan, churn: PodChurn, evidence: Ev
 def reuse_pod_ip(churn: PodChurn, region: str, node: str, observers: Sequence[ProbePod], budget: timedelta) -> None:
     """Delete a temporary pod, then request its IP for a new pod, monitoring reachability at each step."""
     first = churn.reuse_or_start(region, node)
-    subject = Subject(f"first pod at {first.address}", RegionRef(first.region))
+    subject = Subject(f"first pod {first.address} on {node}", RegionRef(first.region))
     churn.await_convergence(subject, observers, churn.reachable(first), appears=True, budget=budget)
     churn.stop(first)
     cause = "a stale interface or route remains, or the IP was reassigned"
@@ -280,7 +280,7 @@ def reuse_pod_ip(churn: PodChurn, region: str, node: str, observers: Sequence[Pr
         second = churn.start(region, node, address=first.address)
         if second.address == first.address:
             cause = "the IP is still routed to the deleted pod's interface"
-            subject = Subject(f"second pod at {second.address}", RegionRef(second.region))
+            subject = Subject(f"second pod {second.address} on {node}", RegionRef(second.region))
             churn.await_convergence(
                 subject, observers, churn.reachable(second), appears=True, budget=budget, cause=cause
             )

@@ -96,7 +96,7 @@ def assert_detected(trials, faults, control):
             result = trials.run_suites(*(f"--requirement={fault.requirement}" for fault in sample), *options)
         assert result.failing == {fault.requirement: "violated" for fault in sample}
         for fault in sample:
-            assert fault.is_placed(result.places(fault.requirement))
+            assert fault.is_placed(result.violations(fault.requirement))
 
     return run
 

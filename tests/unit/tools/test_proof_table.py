@@ -30,7 +30,7 @@ def test_substitute_tests_exist(requirement):
 
 def test_shows_places_and_faults_that_were_not_run():
     page = render_page([DETECTED])
-    assert "| detected (aws-calico, whole) | a; b; and 1 more |" in page
+    assert "| detected in its region (aws-calico, whole) | a; b; and 1 more |" in page
     assert "`tcp-blocked`, `udp-blocked` | *not run* |" in page
 
 

@@ -4,8 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.lab.faults.model import FaultError, Patch
+from meshproof.lab.faults.model import Fault, FaultError, NftFilter, Patch
 from meshproof.lab.faults.steps.objects import EditObject
+from meshproof.model.layer import Layer
+from meshproof.model.verdict import Finding
 
 STORED = {"spec": {"replicas": 1, "ports": [{"port": 53, "protocol": "UDP"}]}}
 UNCHANGED = SimpleNamespace(get=lambda *_: STORED, patch=lambda *_: None)
@@ -25,3 +27,19 @@ def test_patch_fails_if_reverted_or_pruned(spec):
 def test_edit_without_effect_fails():
     with pytest.raises(FaultError, match="does not change /object"):
         EditObject("east", "/object", lambda current: current).apply(UNCHANGED)
+
+
+@pytest.mark.parametrize(
+    ("location", "place", "subjects", "placed"),
+    [
+        ("east/node-1", "", ["west", "cluster east"], True),
+        ("east/node-1", "", ["west"], False),
+        ("internet", "", ["west"], True),
+        ("east/node-1", "east/dns-*", ["east/dns-1", "east/dns-1"], True),
+        ("east/node-1", "east/dns-*", ["east/dns-1", "east/dns-2"], False),
+        ("east/node-1", "east/dns-*", ["cluster east"], False),
+    ],
+)
+def test_violations_must_name_the_place_or_else_the_region(location, place, subjects, placed):
+    fault = Fault("name", "", Layer.POLICY, "NET-POD-002", (NftFilter(location, ""),), place=place)
+    assert fault.is_placed([Finding(subject, "", "") for subject in subjects]) is placed
