@@ -1,8 +1,8 @@
 """Prove that every check can fail: plant each fault in a lab, run the suites, and compare the verdicts.
 
-A fault is detected if its requirement is violated, at its `place` or in its region. Any other failing requirement outside
-`Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of
-unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
+A fault is detected if its requirement is violated, at its `place` or in its region. Any other failing requirement
+outside `Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence
+of unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
 Exit code: 0 if all faults were detected without a false alarm and the root cause layer was correct for at least 95%; 1
 otherwise; 4 for an unknown fault, an unsuitable lab or unreadable results; 130 if interrupted.
