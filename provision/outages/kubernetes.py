@@ -22,6 +22,7 @@ from meshproof.provision.outages.pods import (
     find_database_pods,
     find_targets,
     kill_all,
+    kill_restarted,
     require_stateless_recreation,
     wait_for_termination,
 )
@@ -95,6 +96,7 @@ class KubernetesOutages:
                 delete_targets(
                     replace(each, pods=tuple(pod for pod in each.pods if controller_of(pod)[0] != STATEFUL_SET))
                 )
+            kill_restarted(targets)
             wait_for_termination(targets)
             return ()
 
@@ -140,6 +142,8 @@ class KubernetesOutages:
             kill_all(targets)
         for pods in targets:
             delete_targets(pods)
+        if killed:
+            kill_restarted(targets)
         terminations = wait_for_termination(targets)
         return () if killed else terminations
 

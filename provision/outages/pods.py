@@ -18,6 +18,7 @@ from meshproof.kube.database import database_container, select_database_pods
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.kube.recreation import DeletionRisk, deletion_risks, stateless_deletion_risks
+from meshproof.logs import ignore_errors
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import DatabasePlan
@@ -34,6 +35,9 @@ DEFAULT_GRACE_S = 30.0
 
 EXEC_TIMEOUT = timedelta(seconds=10)
 """Applies separately to starting a shell and to running the script."""
+
+STOP_TIMEOUT = timedelta(seconds=5)
+"""Time for the kubelet to report that a killed and deleted pod has stopped."""
 
 READY = "ready"
 
@@ -234,6 +238,34 @@ def kill_all(targets: Iterable[TargetPods]) -> None:
         deadline = deadline_in(EXEC_TIMEOUT)
         for shell, each in zip(shells, pods, strict=True):
             _confirm_death(shell, deadline, *each)
+
+
+def kill_restarted(targets: Sequence[TargetPods]) -> None:
+    """Kill the containers that a kubelet restarted between `kill_all` and the deletion of their pods.
+
+    A new PID 1 has no handler for SIGTERM yet, so it would miss that signal and serve for its whole grace period.
+    Errors are ignored: a pod that is only slow to be removed has no container left to enter.
+    """
+
+    def remaining() -> list[tuple[TargetPods, KubeObject]]:
+        return [(each, pod) for each in targets for pod in _not_stopped(each)]
+
+    with ignore_errors("looking for restarted containers", OutageError):
+        for each, pod in poll(remaining, until=lambda pods: not pods, within=STOP_TIMEOUT, wait=1):
+            with (
+                ignore_errors("killing a restarted container", OutageError),
+                _shell(each.handle, pod, each.container(pod)) as shell,
+            ):
+                if pod in _not_stopped(each):  # otherwise the shell may be in its successor
+                    shell.write(b"go\n", deadline_in(EXEC_TIMEOUT))
+                    shell.wait(deadline_in(EXEC_TIMEOUT))
+
+
+def _not_stopped(targets: TargetPods) -> list[KubeObject]:
+    with connected(targets.handle, OutageError) as api:
+        existing, _ = list_pods(api, targets.namespace, targets.selector)
+    uids = {pod["metadata"]["uid"] for pod in existing if not has_stopped(pod)}
+    return [pod for pod in targets.pods if pod["metadata"]["uid"] in uids]
 
 
 def _confirm_death(shell: ExecStream, deadline: float, handle: ClusterHandle, pod: KubeObject, container: str) -> None:

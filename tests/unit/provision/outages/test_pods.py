@@ -58,6 +58,7 @@ class FakeApi:
         self.replicas, self.log, self.without_shell, self.spec = 3, [], "", {}
         self.operators, self.pod_owner, self.stateful_set_owner = 1, "StatefulSet", ""
         self.kill_result, self.after_kill = ExecResult(137, b"", b"sh: kill: No such process"), {}
+        self.restarted, self.uids = "", {}
         self.node = {"metadata": {"name": "worker"}, "spec": {}}
         self.claim = {"metadata": {"name": "data"}}
         self.stateful_set = {
@@ -67,9 +68,16 @@ class FakeApi:
         }
 
     def pod(self, name):
-        metadata = {"name": name, "namespace": self.namespace, "uid": name, **owned_by(self.pod_owner)}
+        metadata = {
+            "name": name,
+            "namespace": self.namespace,
+            "uid": self.uids.get(name, name),
+            **owned_by(self.pod_owner),
+        }
         metadata["labels"] = {"controller-revision-hash": "b"}
-        return {"metadata": metadata, "spec": {"containers": [{"name": "sidecar"}, {"name": "db"}], **self.spec}}
+        spec = {"containers": [{"name": "sidecar"}, {"name": "db"}], **self.spec}
+        stopped = (not self.replicas or f"deleted {name}" in self.log) and name != self.restarted
+        return {"metadata": metadata, "spec": spec, "status": {"phase": "Failed" if stopped else "Running"}}
 
     def get(self, path, **parameters):
         if path.endswith("/statefulsets"):
@@ -146,6 +154,27 @@ def test_kills_pods_before_scaling_to_zero(api, outages):
 def test_kills_then_deletes_one_pod(api, outages):
     assert outages.begin(OutageRequest(OutageMode.POD_EACH, (EAST,))) == ()
     assert api.log == [f"killed {api.names[0]}", f"deleted {api.names[0]}"]
+
+
+@pytest.mark.parametrize("mode", [OutageMode.PODS, OutageMode.POD_EACH])
+def test_kills_a_container_that_restarted_before_the_deletion(api, outages, monkeypatch, mode):
+    monkeypatch.setattr(pods, "STOP_TIMEOUT", timedelta(0))
+    api.restarted = api.names[0]
+    outages.begin(OutageRequest(mode, (EAST,)))
+    assert api.log[-2] in ("scaled to 0", f"deleted {api.restarted}")
+    assert api.log[-1] == f"killed {api.restarted}"
+
+
+def test_does_not_kill_a_successor_of_the_same_name(api, fleet, monkeypatch):
+    def replace_pod_then_start(namespace, name, command, *, container):
+        api.uids[name] = "successor"
+        return FakeApi.start(api, namespace, name, command, container=container)
+
+    monkeypatch.setattr(pods, "STOP_TIMEOUT", timedelta(0))
+    targets = pods.find_database_pods(fleet.cluster(EAST), database_of(fleet.plan), limit=1)
+    api.start = replace_pod_then_start
+    pods.kill_restarted([targets])
+    assert (api.uids, api.log) == ({api.names[0]: "successor"}, [])
 
 
 def test_shutdown_only_deletes(api, outages):
