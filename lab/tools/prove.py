@@ -273,12 +273,8 @@ class TrialLab:
             raise FaultError(f"the baseline run on {self.profile} failed: {run.failing}; see {directory}")
         return run.checks(Outcome.MET)
 
-    def run_trial(self, fault: Fault) -> FaultTrial:
-        """Plant a fault, run the suites, heal it, and wait until the lab is healthy."""
-        return self.run_batch([fault])[0]
-
     def run_batch(self, faults: Sequence[Fault]) -> list[FaultTrial]:
-        """Like `run_trial`, with one run for all faults. They must be independent; see `trial_batches`."""
+        """Plant independent faults (see `trial_batches`), run the suites once, heal, and wait for a healthy lab."""
         started = time.monotonic()
         combined = together(*faults) if len(faults) > 1 else faults[0]
         run, error = self._run_with(combined)

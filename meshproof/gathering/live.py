@@ -224,9 +224,10 @@ class LiveSource:
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Gather one family with its observer."""
         probe_set = self.intact_probe_set(run, fleet)
-        with ExitStack() as stack:
-            stack.callback(self._flush_changes)  # a check must not find the facts before the changes
+        try:
             facts = observe(family, self.clusters(run, fleet), probe_set)
+        finally:
+            self._flush_changes()  # a check must not find the facts before the changes
         if family == "database":
             self._drop_interrupted_databases(run, fleet)
         return facts

@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(300)]
 
 
 def test_trial_kills_fault(trials, faults):
-    trial = trials.run_trial(faults["overlapping-pools"])
+    [trial] = trials.run_batch([faults["overlapping-pools"]])
 
     assert trial.passed, trial.error or trial.verdicts
 
