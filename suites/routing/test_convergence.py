@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof import Plan, RegionRef, Subject, Verdict, not_applicable, requirement
+from meshproof import NodeRef, Plan, RegionRef, Subject, Verdict, not_applicable, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import is_reflector, remote_blocks
 from meshproof.model import disruption
@@ -59,11 +59,12 @@ def borrow_and_return(
         churn.record_gap(node.region, f"a pod at {address}", f"the CNI assigned {pod.address} instead")
         return
     route = IPv4Network(address)
+    subject = f"{route} of " + NodeRef(node.region, node.name)
     cause = f"{node.name} does not advertise it, or a BGP filter drops it"
-    churn.await_convergence(str(route), observers, churn.has_routes([route]), appears=True, budget=budget, cause=cause)
+    churn.await_convergence(subject, observers, churn.has_routes([route]), appears=True, budget=budget, cause=cause)
     churn.stop(pod)
     cause = f"{node.name} still advertises it, or its withdrawal was lost"
-    churn.await_convergence(str(route), observers, churn.has_routes([route]), appears=False, budget=budget, cause=cause)
+    churn.await_convergence(subject, observers, churn.has_routes([route]), appears=False, budget=budget, cause=cause)
 
 
 def claim_and_release(
@@ -72,10 +73,11 @@ def claim_and_release(
     """Run a pod in an unallocated block, and time the block's advertisement and withdrawal."""
     since = time.monotonic()
     pod = churn.start(host.region, host.node, address=block[1])
+    subject = f"{block} of " + NodeRef(host.region, host.node)
     if churn.wait_for_block(block, owned=True, within=IPAM_TIMEOUT):
         cause = f"{host.node} does not advertise it, or a BGP filter drops it"
         churn.await_convergence(
-            str(block), observers, churn.has_routes([block]), appears=True, budget=budget, cause=cause, since=since
+            subject, observers, churn.has_routes([block]), appears=True, budget=budget, cause=cause, since=since
         )
     else:
         churn.record_gap(host.region, f"block {block}", "no node claimed the block of the requested pod IP")
@@ -83,7 +85,7 @@ def claim_and_release(
     if churn.wait_for_block(block, owned=False, within=IPAM_TIMEOUT):
         cause = f"{host.node} still advertises it, or its withdrawal was lost"
         churn.await_convergence(
-            str(block), observers, churn.has_routes([block]), appears=False, budget=budget, cause=cause
+            subject, observers, churn.has_routes([block]), appears=False, budget=budget, cause=cause
         )
     else:
         reason = f"{host.node} keeps the empty block until Calico's leakGracePeriod expires (15 minutes by default)"

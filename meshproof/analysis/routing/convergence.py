@@ -12,6 +12,7 @@ from meshproof.model.facts import Gap
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
+from meshproof.model.subjects import NodeRef, locate
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 
@@ -151,11 +152,11 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
                 continue
             examined += 1
             if observed:
-                failures[observed].append(observer)
+                failures[observed].append(_node_of(observer))
         deadline = f"{'present' if change.appears else 'absent'} within {change.budget.total_seconds():g} s"
         violations += [
             Finding(
-                change.subject + " at " + format_list(sorted(names)),
+                change.subject + " at " + format_list(sorted(set(names))),
                 "no interruption" if change.is_invariant else deadline,
                 observed,
                 change.cause,
@@ -172,6 +173,11 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
         gaps=gaps,
         warnings=history.remarks,
     )
+
+
+def _node_of(observer: str) -> str:
+    """A probe pod has another name in every run, so neither a waiver nor a comparison of runs could match it."""
+    return next((NodeRef(place.region, place.node) for place in locate(observer).places if place.node), observer)
 
 
 def _describe_worst_time(history: ConvergenceHistory) -> str:

@@ -17,7 +17,7 @@ from meshproof.analysis.routing.convergence import (
 )
 from meshproof.model.facts import Gap
 from meshproof.model.layer import Layer
-from meshproof.model.subjects import NodeRef, Place, RegionRef, locate
+from meshproof.model.subjects import NodeRef, Place, RegionRef, Subject, locate
 from meshproof.model.verdict import Outcome
 
 BUDGET = timedelta(seconds=15)
@@ -208,3 +208,11 @@ def test_findings_refer_to_the_change_and_the_observer():
     violation, gap = check_convergence(history=history, expected="convergence").findings
     assert set(locate(violation.subject).places) == {Place("east"), Place("west", "late")}
     assert set(locate(gap.subject).places) == {Place("east"), Place("west", "silent")}
+
+
+def test_violation_names_the_node_of_a_probe_pod():
+    observer = Subject("west/probe-3df562", NodeRef("west", "node-1"))
+    change = ExpectedChange("route", at=0, appears=True, until=10, observers=(observer,), budget=timedelta(seconds=1))
+    history = ConvergenceHistory((change,), (Sample(observer, "route", 5, 6, present=False),))
+    [violation] = check_convergence(history=history, expected="convergence").findings
+    assert violation.subject == "route at west/node-1"
