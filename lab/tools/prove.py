@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import date, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -42,7 +42,9 @@ from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import grouped
+from meshproof.model.plan import Waiver
 from meshproof.model.verdict import Finding, Outcome, Verdict
+from meshproof.model.waivers import apply_waivers
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.scenarios.survival.experiments import experiments_for, plan_experiments
@@ -91,10 +93,11 @@ Faults: TypeAlias = dict[tuple[str, str], Fault]
 
 @dataclass(frozen=True)
 class SuiteRun:
-    """One run of the suites: its folder and its compliance report."""
+    """One run of the suites: its folder, its compliance report and the waivers of its lab."""
 
     folder: Path
     report: dict[str, Any]
+    waivers: Sequence[Waiver] = ()
 
     @property
     def rows(self) -> list[dict[str, Any]]:
@@ -117,10 +120,12 @@ class SuiteRun:
         }
 
     def violations(self, requirement: str) -> list[Finding]:
-        """Return a requirement's violations. Only the evidence tells them from gaps."""
+        """Return a requirement's violations that are not waived. Only the evidence tells them from gaps."""
         paths = (each["path"] for row in self.rows if row["id"] == requirement for each in row["evidence"])
         files = (self.folder / path for path in paths if path.endswith("/verdict.json"))
-        return [finding for file in files for finding in from_json(Verdict, file.read_bytes()).violations]
+        measured = (from_json(Verdict, file.read_bytes()) for file in files)
+        verdicts = (apply_waivers(requirement, each, self.waivers, today=date.min)[0] for each in measured)
+        return [finding for each in verdicts if each.outcome is Outcome.VIOLATED for finding in each.violations]
 
     def places(self, requirement: str) -> list[str]:
         """Return the distinct subjects of a requirement's violations."""
@@ -228,7 +233,7 @@ class TrialLab:
         # Renamed, so that the next run spends no time on drift.
         folder = latest.resolve().rename(self._reports / f"trial-{latest.resolve().name}")
         latest.unlink()
-        return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()))
+        return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), self._topology.plan.waivers)
 
     def _run_pytest(self, arguments: Sequence[str], output: Path) -> int:
         """Return the exit code. No process or temporary file of the run outlasts the call, however it ends."""
@@ -360,7 +365,8 @@ class TrialLab:
             return (*selected, "--outages", outages, "--accept-quorum-loss=all", *ports)
         checks_policy = is_policy_fault or crc32(fault.name.encode()) % POLICY_SAMPLE_INTERVAL == 0
         without = () if checks_policy else ("--without", POLICY_AREA)
-        return ("-p", "meshproof.lab.tools.trial_selection", "--disruptive-of", fault.requirement, *ports, *without)
+        plugin = ("-p", "meshproof.lab.tools.trial_selection", "--disruptive-of", fault.requirement)
+        return (*plugin, *(f"--follows={each}" for each in sorted(fault.follows)), *ports, *without)
 
     def _save_evidence(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
         """Save a run's output and the lab's logs, because the result may not be reproducible."""

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.fixtures.requirements import disruption_of, is_disruptive, requirement_of
+from meshproof.fixtures.guard import preconditions_of
+from meshproof.fixtures.requirements import is_disruptive, requirement_of
 from meshproof.fixtures.run import current_run
 from meshproof.storage.files import write_json
 
@@ -26,6 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default="",
         help="deselect disruptive checks, except those of this requirement",
     )
+    parser.addoption("--follows", metavar="ID", action="append", default=[], help="the fault may violate this one too")
     parser.addoption("--without", metavar="AREA", action="append", default=[], help="deselect the checks of this area")
 
 
@@ -33,8 +35,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Deselect checks and record their requirements."""
     exempt, areas = config.getoption("--disruptive-of"), {*config.getoption("--without")}
     # The guard would refuse the disruption under test if one of these found the planted fault first.
-    disruptions = filter(None, (disruption_of(item) for item in items if requirement_of(item) == exempt))
-    preconditions = {requirement for disruption in disruptions for requirement in disruption.requires}
+    preconditions = {each for item in items if requirement_of(item) == exempt for each in preconditions_of(item)}
+    preconditions &= {*config.getoption("--follows")} - {exempt}
 
     def is_deselected(item: pytest.Item) -> bool:
         requirement = requirement_of(item) or ""

@@ -328,7 +328,7 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.UNDERLAY,
         requirement="NET-POD-020",
         steps=(forget(node_location(node), 3), drop_on_node(node, "ct state invalid")),
-        follows=frozenset({"NET-POD-021"}),
+        follows=frozenset({"NET-POD-021", "NET-DNS-012"}),  # the watch of a DNS pod is such a connection
         place=_name(node),
         options=("--soak", "5s"),
     )

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import contextmanager
+from datetime import date
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +10,9 @@ import pytest
 from meshproof.lab.faults.model import FaultError
 from meshproof.lab.tools import prove
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord
+from meshproof.model.plan import Waiver
+from meshproof.model.verdict import Finding, conclude
+from meshproof.storage.serialization import to_json
 
 AWS, AZURE = "aws-calico", "azure-cilium"
 
@@ -32,6 +36,14 @@ def test_reports_totals_and_coverage_per_profile(tmp_path):
     assert "| policy | NONE |  | POD-4 |" in page
     assert "- `x::test_data`" in page
     assert page.index(f"## {AWS}") < page.index("| a |") < page.index(f"## {AZURE}") < page.index("| b |")
+
+
+def test_a_waived_violation_does_not_place_a_fault(tmp_path):
+    violations = [Finding(subject, "2", "fewer") for subject in ("single reflector of east", "cluster west")]
+    (tmp_path / "verdict.json").write_text(to_json(conclude(expected="2", examined=2, violations=violations)))
+    report = {"requirements": [{"id": "NET-ROUTE-004", "evidence": [{"path": "./verdict.json"}]}]}
+    waiver = Waiver("NET-ROUTE-004", "single *", "accepted", "network team", date.max)
+    assert prove.SuiteRun(tmp_path, report, [waiver]).places("NET-ROUTE-004") == ["cluster west"]
 
 
 def test_trial_pass_conditions():
