@@ -293,10 +293,11 @@ class PlantedFault:
         """Revert the applied steps in reverse order, then raise `FaultError` if any of them failed."""
         errors = []
         while self._applied:
-            step, saved = self._applied.pop()
+            step, saved = self._applied[-1]
             try:
                 step.heal(self._control, saved)
             except FaultError as error:
                 errors.append(str(error))
+            self._applied.pop()  # last, so that an interrupted step is reverted again
         if errors:
             raise FaultError(f"{self.fault.name} could not be healed: {'; '.join(errors)}")

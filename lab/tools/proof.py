@@ -95,10 +95,17 @@ class ProofRecord:
     baseline: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def resume(self, *, narrow: bool) -> None:
-        """Load the earlier trials that have the same scope, if there are any. Raises ValueError."""
+        """Load the earlier trials, if there are any.
+
+        Raises:
+            ValueError: they are malformed, or have another scope, so that continuing would overwrite them.
+        """
         if (path := self.folder / "proof.json").exists():
             trials, self.baseline = read_proof(path)
-            self.trials = {(trial.profile, trial.name): trial for trial in trials if trial.narrow == narrow}
+            if any(trial.narrow != narrow for trial in trials):
+                scope = "whole" if narrow else "narrow"
+                raise ValueError(f"{path} has {scope} trials; repeat that run's options, or choose other --reports")
+            self.trials = {(trial.profile, trial.name): trial for trial in trials}
 
     @property
     def pending(self) -> list[tuple[str, str]]:

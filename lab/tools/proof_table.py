@@ -47,6 +47,7 @@ WITHOUT_FAULT = {
 
 _UNPUBLISHED = ("verdicts", "red", "not_checked", "seconds", "causes")
 _SHOWN_PLACES = 2
+_LAB_REGIONS = 3
 
 
 def published_trials() -> list[FaultTrial]:
@@ -78,7 +79,7 @@ def _faults() -> dict[tuple[str, str], Fault]:
 
 
 def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
-    whole = [trial for trial in trials if _scope(trial) == "whole"]
+    whole = [trial for trial in trials if _scope(trial) == "whole" and not trial.error]
     proven, tried = {trial.requirement for trial in trials if trial.passed}, {trial.name for trial in trials}
     totals = {
         "Requirements with a detected fault": f"{len(proven)} of {len(load_catalogue().requirements)}",
@@ -124,9 +125,15 @@ def _scope(trial: FaultTrial) -> str:
 
 
 def _result(trial: FaultTrial, fault: Fault) -> str:
-    where = " at its place" if fault.place else " in its region" if fault.regions else ""
-    result = trial.summary + where if trial.passed else f"**{trial.summary}**"
+    result = trial.summary + _verified_place(fault) if trial.passed else f"**{trial.summary}**"
+    result = "; then ".join([*trial.earlier, result])
     return f"{result} ({trial.profile}, {_scope(trial)}{', events' if trial.events else ''})"
+
+
+def _verified_place(fault: Fault) -> str:
+    if fault.place:
+        return " at its place"
+    return " in its region" if 0 < len(fault.regions) < _LAB_REGIONS else ""
 
 
 def _places(trial: FaultTrial) -> str:

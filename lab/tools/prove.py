@@ -302,6 +302,15 @@ class TrialLab:
     def _run_with(self, fault: Fault) -> tuple[SuiteRun | None, str]:
         """Return the run during a fault, if there was one, and the errors of planting, running and healing."""
         planted = PlantedFault(fault, self.control)
+        try:
+            return self._plant_run_and_heal(planted)
+        except KeyboardInterrupt:
+            if self._outlives_run:
+                planted.heal()
+            raise
+
+    def _plant_run_and_heal(self, planted: PlantedFault) -> tuple[SuiteRun | None, str]:
+        fault = planted.fault
         error, run = "", None
         self.reusable = False
         try:
@@ -313,10 +322,6 @@ class TrialLab:
                 run = self.run_suites(*self._selection(fault), *fault.options)
         except FaultError as failure:
             error = str(failure)
-        except KeyboardInterrupt:
-            if self._outlives_run:
-                planted.heal()
-            raise
         try:
             planted.heal()
             self.control.wait_healthy(HEAL_TIMEOUT)
@@ -528,7 +533,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(error, file=sys.stderr)
         return 1
     except KeyboardInterrupt:
-        print(f"interrupted; partial results are in {page}. Continue with --resume", file=sys.stderr)
+        print(f"interrupted; partial results are in {page}. Repeat the command with --resume", file=sys.stderr)
         return 130
     data = record.write()
     print(f"{summarize(data)}: {page}")

@@ -53,16 +53,24 @@ def test_trial_pass_conditions():
     assert not trial("a", detected=True, error="the lab did not heal").passed
 
 
-def test_resume_keeps_passed_trials_of_the_same_scope_and_earlier_attempts(tmp_path):
+def test_resume_keeps_passed_trials_and_earlier_attempts(tmp_path):
     selected = [(AWS, name) for name in "abcd"]
     interrupted, record = ProofRecord(tmp_path, selected), ProofRecord(tmp_path, selected)
     interrupted.resume(narrow=False)
-    for each in (trial("a", detected=True), trial("b", error="no healing"), trial("c", detected=True, narrow=True)):
+    for each in (trial("a", detected=True), trial("b", error="no healing")):
         interrupted.add(each)
     record.resume(narrow=False)
     assert record.pending == selected[1:]
     record.add(trial("b", detected=True))
     assert f"- b ({AWS}): MISSED, no healing; then detected" in (tmp_path / "proof.md").read_text()
+
+
+def test_resuming_with_another_scope_loses_nothing(tmp_path, capsys):
+    ProofRecord(tmp_path, []).add(trial("a", detected=True, narrow=True))
+    before = (tmp_path / "proof.json").read_text()
+    assert prove.main(["--resume", "--reports", str(tmp_path)]) == 4
+    assert "has narrow trials" in capsys.readouterr().err
+    assert (tmp_path / "proof.json").read_text() == before
 
 
 def test_rejects_malformed_results(tmp_path):
