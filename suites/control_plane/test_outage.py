@@ -80,7 +80,7 @@ def test_other_clusters_stay_connected(
 def test_new_pod_is_reachable_after_recovery(
     plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
 ) -> Verdict:
-    create_pod_during_outage(plan, churn, control_plane, churn.reachable, "is reachable from remote clusters")
+    create_pod_during_outage(plan, churn, control_plane, churn.reachable, "new")
 
     churn.save_evidence(evidence)
     return check_convergence(
@@ -97,7 +97,7 @@ def test_ipcache_converges_after_recovery(
         churn,
         control_plane,
         in_ipcache,
-        "is in the ipcache of remote agents",
+        "ipcache entry of new",
         initially_false=True,
     )
 
@@ -137,7 +137,7 @@ def create_pod_during_outage(
         return
     cause = "the control plane lost changes made during the outage, or remote clusters did not resynchronize"
     churn.await_convergence(
-        f"pod {pod.address} {description}",
+        f"{description} pod {pod.address} on {pod.node}",
         observers,
         condition(pod),
         appears=True,
