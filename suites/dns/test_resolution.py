@@ -95,45 +95,80 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
 
 def _wrong_records(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> Iterator[Deviation]:
     """Compare the responses for database names with the pods and Services of their region."""
-    database = database_of(plan)
-    members = [(member, member.address) for member in dns.members if member.address]
-    pods = {(member.region, _pod_fqdn(plan, member)): {address} for member, address in members}
-    services = {(service.region, service.name): service for service in dns.services}
-    pod_ips: defaultdict[str, set[IPv4Address]] = defaultdict(set)
-    hosts: defaultdict[str, set[str]] = defaultdict(set)
-    for member, address in members:
-        pod_ips[member.region].add(address)
-        hosts[member.region].add(_local_fqdn(plan, member))
+    records = _ExpectedRecords(plan, dns)
     for response in responses:
-        region, listed, observed = response.region, set(response.addresses), describe_dns_response(response)
         if response.purpose is QueryPurpose.DATABASE_POD:
-            current = pods.get((region, response.name), set())
-            correct, expected = (
-                listed == current,
-                format_list(current) or "no A record (the pod is missing or has no IP)",
-            )
+            yield from records.compare_pod(response)
         elif response.purpose is QueryPurpose.DATABASE_MEMBERS:
-            for other in plan.others(region) if plan.uses_clusterset else ():
-                listed -= pod_ips[other.name] if headless_name(plan, other.name) == response.name else set()
-            replicas = database.replicas_in(region)
-            correct = listed == pod_ips[region] and len(listed) == replicas
-            expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(pod_ips[region]))}"
+            yield from records.compare_headless_service(response)
         elif response.purpose is QueryPurpose.DATABASE_PORTS:
-            headless = services.get((region, database.service))
-            ports = {port for _, port in headless.ports} if headless else set()
-            targets, stale = {host for host, _ in response.targets}, listed - pod_ips[region]
-            correct = targets == hosts[region] and not stale and {port for _, port in response.targets} <= ports
-            expected = "a target per pod"
-            observed = format_list(f"{host}:{port}" for host, port in response.targets) or observed
-            observed += f" at {format_list(sorted(stale))}" if stale else ""
-        elif public := services.get((region, database.public_service)):
-            current = {public.address} if public.address else pod_ips[region]
-            correct, expected = listed == current, format_list(sorted(current))
+            yield from records.compare_srv_targets(response)
         else:
-            continue
-        if not correct:
-            observed += _describe_owners(dns, region, listed - pod_ips[region])
-            yield response.source.region, region, f"{response.name.partition('.')[0]}: {expected}", observed
+            yield from records.compare_public_service(response)
+
+
+class _ExpectedRecords:
+    """The records that follow from the database's pods and Services. A comparison yields one deviation at most."""
+
+    def __init__(self, plan: Plan, dns: Dns) -> None:
+        self.plan = plan
+        self.dns = dns
+        self.database = database_of(plan)
+        self.services = {(service.region, service.name): service for service in dns.services}
+        self.pods: dict[tuple[str, str], set[IPv4Address]] = {}
+        self.pod_ips: defaultdict[str, set[IPv4Address]] = defaultdict(set)
+        self.hosts: defaultdict[str, set[str]] = defaultdict(set)
+        for member in dns.members:
+            if member.address:
+                self.pods[member.region, _pod_fqdn(plan, member)] = {member.address}
+                self.pod_ips[member.region].add(member.address)
+                self.hosts[member.region].add(_local_fqdn(plan, member))
+
+    def compare_pod(self, response: DnsResponse) -> Iterator[Deviation]:
+        listed = set(response.addresses)
+        current = self.pods.get((response.region, response.name), set())
+        if listed != current:
+            expected = format_list(current) or "no A record (the pod is missing or has no IP)"
+            yield self._deviation(response, listed, expected, describe_dns_response(response))
+
+    def compare_headless_service(self, response: DnsResponse) -> Iterator[Deviation]:
+        listed = set(response.addresses)
+        if self.plan.uses_clusterset:
+            for other in self.plan.others(response.region):
+                if headless_name(self.plan, other.name) == response.name:
+                    listed -= self.pod_ips[other.name]
+        current = self.pod_ips[response.region]
+        replicas = self.database.replicas_in(response.region)
+        if listed != current or len(listed) != replicas:
+            expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(current))}"
+            yield self._deviation(response, listed, expected, describe_dns_response(response))
+
+    def compare_srv_targets(self, response: DnsResponse) -> Iterator[Deviation]:
+        headless = self.services.get((response.region, self.database.service))
+        service_ports = {port for _, port in headless.ports} if headless else set()
+        hosts = {host for host, _ in response.targets}
+        ports = {port for _, port in response.targets}
+        stale = set(response.addresses) - self.pod_ips[response.region]
+        if hosts == self.hosts[response.region] and ports <= service_ports and not stale:
+            return
+        targets = format_list(f"{host}:{port}" for host, port in response.targets)
+        observed: str = targets or describe_dns_response(response)
+        if stale:
+            observed += f" at {format_list(sorted(stale))}"
+        yield self._deviation(response, stale, "a target per pod", observed)
+
+    def compare_public_service(self, response: DnsResponse) -> Iterator[Deviation]:
+        public = self.services.get((response.region, self.database.public_service))
+        if public is None:
+            return
+        listed = set(response.addresses)
+        current = {public.address} if public.address else self.pod_ips[response.region]
+        if listed != current:
+            yield self._deviation(response, listed, format_list(sorted(current)), describe_dns_response(response))
+
+    def _deviation(self, response: DnsResponse, listed: set[IPv4Address], expected: str, observed: str) -> Deviation:
+        observed += _describe_owners(self.dns, response.region, listed - self.pod_ips[response.region])
+        return response.source.region, response.region, f"{response.name.partition('.')[0]}: {expected}", observed
 
 
 def _describe_owners(dns: Dns, region: str, addresses: set[IPv4Address]) -> str:

@@ -3,7 +3,7 @@
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from itertools import permutations, takewhile
 
 from meshproof import (
@@ -412,46 +412,65 @@ def _check_join_list(
     if start.verb != "start":
         yield Finding(subject, f"`{PROGRAM} start --join ...`", f"`{PROGRAM} {start.verb}`, which joins no cluster")
         return
-    database, targets = database_of(plan), _join_targets(plan, workloads, region)
-    joined: set[PlannedMember] = set()
-    errors: list[str] = []
-    unsupported: list[str] = []
-    for entry in start.join_addresses:
-        host, _, port = entry.lower().partition(":")
-        record = _SRV_NAME.fullmatch(host)
-        host = record["host"] if record else host
-        joined |= (pods := targets.get(host.removesuffix("."), set()))
-        if record and not start.enables(DNS_SRV):
-            errors.append(f"{entry} is the name of an SRV record, which needs {DNS_SRV}")
-        elif not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
-            unsupported.append(entry)
-        elif not pods:
-            errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
-        elif record:  # the record's port replaces the entry's
-            ports = {(pod.region, host.partition(".")[0], record["port"], database.rpc_port) for pod in pods}
-            if not ports.issubset(workloads.service_ports):
-                errors.append(f"{entry} does not name the Service's port {database.rpc_port}")
-        elif (port or DEFAULT_PORT) != str(database.rpc_port):
-            errors.append(f"{entry} does not use port {database.rpc_port}")
-    if errors:
-        yield Finding(subject, "names of planned nodes only", "; ".join(errors), "a name or port is wrong")
-    counts = Counter(member.region for member in joined)
-    missing = [
-        database.join_name(member.region, member.pod)
-        for member in expected_members(plan, workloads)
-        if member not in joined and counts[member.region] < JOINS_PER_REGION
-    ]
-    if unsupported:
-        observed = f"{format_list(unsupported)}: IP addresses and names outside cluster DNS are not supported"
+    entries = _resolve_join_entries(plan, workloads, region, start)
+    if entries.errors:
+        yield Finding(subject, "names of planned nodes only", "; ".join(entries.errors), "a name or port is wrong")
+    missing = _missing_join_names(plan, workloads, entries.members)
+    if entries.unsupported:
+        observed = f"{format_list(entries.unsupported)}: IP addresses and names outside cluster DNS are not supported"
         gaps.append(Finding(subject, "names of pods or Services", observed))
     elif missing and (computed := start.computed_arguments):
         gaps.append(Finding(subject, "a static join list", f"{computed[0]} is expanded when the pod starts"))
     elif not start.join_addresses:
         yield Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")
     elif missing:
-        cause = "those names are misspelt" if errors else "the list was not updated when regions were added"
+        cause = "those names are misspelt" if entries.errors else "the list was not updated when regions were added"
         expected = f"{pluralize(JOINS_PER_REGION, 'node')} of each region in --join, or its only one"
         yield Finding(subject, expected, f"{format_list(missing)} missing", cause)
+
+
+@dataclass
+class _JoinEntries:
+    """The pods that a join list names, its errors, and the entries that cannot be evaluated."""
+
+    members: set[PlannedMember] = field(default_factory=set)
+    errors: list[str] = field(default_factory=list)
+    unsupported: list[str] = field(default_factory=list)
+
+
+def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: StartCommand) -> _JoinEntries:
+    """Resolve each entry as a pod in `region` would, and check its port."""
+    database, targets = database_of(plan), _join_targets(plan, workloads, region)
+    entries = _JoinEntries()
+    for entry in start.join_addresses:
+        host, _, port = entry.lower().partition(":")
+        record = _SRV_NAME.fullmatch(host)
+        host = record["host"] if record else host
+        pods = targets.get(host.removesuffix("."), set())
+        entries.members |= pods
+        if record and not start.enables(DNS_SRV):
+            entries.errors.append(f"{entry} is the name of an SRV record, which needs {DNS_SRV}")
+        elif not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
+            entries.unsupported.append(entry)
+        elif not pods:
+            entries.errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
+        elif record:  # the record's port replaces the entry's
+            ports = {(pod.region, host.partition(".")[0], record["port"], database.rpc_port) for pod in pods}
+            if not ports.issubset(workloads.service_ports):
+                entries.errors.append(f"{entry} does not name the Service's port {database.rpc_port}")
+        elif (port or DEFAULT_PORT) != str(database.rpc_port):
+            entries.errors.append(f"{entry} does not use port {database.rpc_port}")
+    return entries
+
+
+def _missing_join_names(plan: Plan, workloads: Workloads, joined: set[PlannedMember]) -> list[str]:
+    """Return the unlisted pods of the regions that have too few pods in the join list."""
+    counts = Counter(member.region for member in joined)
+    return [
+        database_of(plan).join_name(member.region, member.pod)
+        for member in expected_members(plan, workloads)
+        if member not in joined and counts[member.region] < JOINS_PER_REGION
+    ]
 
 
 def _check_cluster_names(starts: Mapping[str, StartCommand]) -> Iterator[Finding]:

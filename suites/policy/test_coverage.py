@@ -290,23 +290,36 @@ def _address_findings(
     pods = [pod for pod in database_pods(plan, policies) if pod.region == remote and pod.address is not None]
     others = [pod for pod in policies.endpoints if pod.region == remote and pod not in pods and pod.address is not None]
     lacking: defaultdict[tuple[str, str], list[RemoteEndpoints]] = defaultdict(list)
-    findings = []
+    findings: list[Finding] = []
     for view in _merge_network_sets(views):
         if view.source == FEDERATION and not view.networks:
             continue  # Typha reports a sync status but no addresses
-        if missing := [pod for pod in pods if not any(pod.address in network for network in view.networks)]:
+        if missing := _unlisted_pods(view, pods):
             lacking[view.source, format_list(f"{pod.name} ({pod.address})" for pod in missing)].append(view)
-        elif view.source == NETWORK_SET and (
-            unrelated := [pod for pod in others if not pod.host_network and _lists_host(view, pod.address)]
-        ):
-            names = format_list(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
-            cause = "a former database pod address was reassigned, and the new pod inherits its access"
-            findings.append(Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause))
-    for (source, absent), group in lacking.items():
-        nodes = format_list(view.node for view in group if view.node)
+        elif view.source == NETWORK_SET:
+            findings += _reassigned_addresses(subject, view, others)
+    return [*findings, *_missing_addresses(subject, lacking)]
+
+
+def _unlisted_pods(view: RemoteEndpoints, pods: Iterable[PolicyEndpoint]) -> list[PolicyEndpoint]:
+    return [pod for pod in pods if not any(pod.address in network for network in view.networks)]
+
+
+def _reassigned_addresses(subject: str, view: RemoteEndpoints, others: Iterable[PolicyEndpoint]) -> Iterator[Finding]:
+    """Report the pods that a network set lists although they are not database pods."""
+    unrelated = [pod for pod in others if not pod.host_network and _lists_host(view, pod.address)]
+    if unrelated:
+        names = format_list(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
+        cause = "a former database pod address was reassigned, and the new pod inherits its access"
+        yield Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause)
+
+
+def _missing_addresses(subject: str, lacking: Mapping[tuple[str, str], Sequence[RemoteEndpoints]]) -> Iterator[Finding]:
+    """Report each group of views once. The keys of `lacking` are (source, missing pods)."""
+    for (source, absent), views in lacking.items():
+        nodes = format_list(view.node for view in views if view.node)
         origin = f"{source} on {nodes}" if nodes else source
-        findings.append(Finding(subject, "all database pod addresses", f"{origin} lacks {absent}", _CAUSES[source]))
-    return findings
+        yield Finding(subject, "all database pod addresses", f"{origin} lacks {absent}", _CAUSES[source])
 
 
 def _merge_network_sets(views: Iterable[RemoteEndpoints]) -> Iterator[RemoteEndpoints]:

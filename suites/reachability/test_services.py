@@ -6,7 +6,7 @@ from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
 from meshproof.analysis.routing.settings import pool_without_snat
 from meshproof.model.cidr import covers, find_overlaps
-from meshproof.model.facts import Addressing, EgressProbe, Inventory, Paths, ProbeOutcome
+from meshproof.model.facts import Addressing, EgressProbe, Inventory, Paths, ProbeOutcome, ServiceProbe
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
 from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps
 from meshproof.model.measurements import format_groups, format_values
@@ -18,7 +18,7 @@ from meshproof.model.verdict import Outcome
 def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
     """Verify that nodes learn a new ClusterIP, and that those of kube-dns are routed as planned (NET-POD-008)."""
     if not plan.services_routed:
-        verdict = _judge_unrouted_services(plan, paths)
+        verdict = _check_unrouted_services(plan, paths)
         if verdict.outcome is Outcome.INCONCLUSIVE and _is_unattributable(plan, paths):
             reason = "kube-dns with overlapping service CIDRs is not supported: no record identifies the cluster"
             return not_tested(verdict.expected, reason, opt_in=True)
@@ -99,60 +99,70 @@ def _is_unattributable(plan: Plan, paths: Paths) -> bool:
     )
 
 
-def _judge_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
+def _check_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
+    """Check that each cluster serves the ClusterIPs of its own service CIDR."""
     cidrs = {region.name: region.service_cidr for region in plan.regions}
     probes = [probe for probe in paths.services if probe.source.region in cidrs]
     probed = {probe.source.region for probe in probes}
     local = [probe for probe in probes if probe.address in cidrs[probe.source.region]]
+    remote = [probe for probe in probes if probe.address not in cidrs[probe.source.region]]
     conclusive = [probe for probe in local if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
-    inconclusive = {
-        (probe.source.region, probe.detail or "the responding cluster is unknown")
-        for probe in local
-        if probe.outcome is ProbeOutcome.INCONCLUSIVE
-        or (probe.outcome is ProbeOutcome.OPEN and not probe.answered_by and probe.target_region == probe.source.region)
-    }
-    failed: dict[tuple[str, tuple[str, str, str]], None] = {}
-    for probe in conclusive:
-        target = f"{probe.address}:53 over {probe.protocol.value.upper()}"
-        if probe.outcome is not ProbeOutcome.OPEN:
-            cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
-            failed[describe_endpoint(probe.source), (target, OUTCOME_TEXT[probe.outcome], cause)] = None
-        elif probe.answered_by not in ("", probe.source.region):
-            cause = "the ClusterIP is routed to another cluster"
-            failed[describe_endpoint(probe.source), (target, f"answered by the DNS of {probe.answered_by}", cause)] = (
-                None
-            )
-    warnings = {
-        f"{probe.source.region} reaches ClusterIP {probe.address} of {probe.target_region}, "
-        "although cni.services_routed is false"
-        for probe in probes
-        if probe.outcome is ProbeOutcome.OPEN
-        and probe.address not in cidrs[probe.source.region]
-        and probe.target_region != probe.source.region
-    }
     return conclude(
         expected="ClusterIPs in the local service CIDR are served by the local cluster",
         examined=len(conclusive) or len(probes),
         what="queries to kube-dns ClusterIPs",
         measured=format_groups(((probe.source.region, probe.answered_by) for probe in conclusive), "answered by")
         + describe_propagation(paths.propagation, "nodes"),
-        violations=stale_followers(plan, paths.propagation)
-        + [
-            Finding(PathRef(format_list(sorted(sources)), target), "a response from the local DNS", observed, cause)
-            for sources, failures in group_by_location(failed)
-            for target, observed, cause in failures
-        ],
+        violations=[*stale_followers(plan, paths.propagation), *_local_query_failures(conclusive)],
         gaps=[
             *gap_findings(paths.gaps, "services", "propagation"),
             *undecided_followers(paths.propagation),
-            *(
-                Finding("pods of " + RegionRef(region), "an attributable response", reason)
-                for region, reason in sorted(inconclusive)
-            ),
+            *_attribution_gaps(local),
             *missing_region_gaps(plan, probed, "a DNS response"),
         ],
-        warnings=sorted(warnings),
+        warnings=_remote_service_warnings(remote),
     )
+
+
+def _local_query_failures(conclusive: Sequence[ServiceProbe]) -> Iterator[Finding]:
+    """Report queries to a local ClusterIP that failed, or that another cluster answered."""
+    failed: list[tuple[str, tuple[str, str, str]]] = []
+    for probe in conclusive:
+        if probe.outcome is not ProbeOutcome.OPEN:
+            observed = OUTCOME_TEXT[probe.outcome]
+            cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
+        elif probe.answered_by not in ("", probe.source.region):
+            observed = f"answered by the DNS of {probe.answered_by}"
+            cause = "the ClusterIP is routed to another cluster"
+        else:
+            continue
+        target = f"{probe.address}:53 over {probe.protocol.value.upper()}"
+        failed.append((describe_endpoint(probe.source), (target, observed, cause)))
+    for sources, failures in group_by_location(failed):
+        for target, observed, cause in failures:
+            subject = PathRef(format_list(sorted(sources)), target)
+            yield Finding(subject, "a response from the local DNS", observed, cause)
+
+
+def _attribution_gaps(local: Sequence[ServiceProbe]) -> Iterator[Finding]:
+    """Report the regions in which a query does not show which cluster responds."""
+    reasons: set[tuple[str, str]] = set()
+    for probe in local:
+        unattributed = probe.outcome is ProbeOutcome.OPEN and not probe.answered_by
+        if probe.outcome is ProbeOutcome.INCONCLUSIVE or (unattributed and probe.target_region == probe.source.region):
+            reasons.add((probe.source.region, probe.detail or "the responding cluster is unknown"))
+    for region, reason in sorted(reasons):
+        yield Finding("pods of " + RegionRef(region), "an attributable response", reason)
+
+
+def _remote_service_warnings(remote: Sequence[ServiceProbe]) -> list[str]:
+    warnings = {
+        f"{probe.source.region} reaches ClusterIP {probe.address} of {probe.target_region}, "
+        "although cni.services_routed is false"
+        for probe in remote
+        if probe.outcome is ProbeOutcome.OPEN and probe.target_region != probe.source.region
+    }
+    return sorted(warnings)
 
 
 @requirement("NET-POD-009")

@@ -133,7 +133,7 @@ def test_nodes_have_routes_to_remote_services(
 ) -> Verdict:
     """Verify that nodes have routes to remote service CIDRs if and only if services are routed (NET-ROUTE-011)."""
     if not plan.services_routed:
-        return _judge_no_service_routes(plan, inventory, configuration, forwarding)
+        return _check_no_service_routes(plan, inventory, configuration, forwarding)
     if plan.vpc_routes_pods:
         return check_node_routes(plan, inventory, forwarding, services=True)
     expected = "every cluster advertises its service CIDR, and every remote node has a route to it"
@@ -172,55 +172,22 @@ def test_nodes_have_routes_to_remote_services(
     )
 
 
-def _judge_no_service_routes(
+def _check_no_service_routes(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
 ) -> Verdict:
-    """Reject routes inside a remote service CIDR, and less specific routes that cover it and use a tunnel."""
+    """Check that service CIDRs are neither advertised nor routed."""
     cidrs = grouped((region.service_cidr, region.name) for region in plan.regions)
     planned = {region.name for region in plan.regions}
-    observed: set[NodeKey] = set()
     nodes = [node for node in inventory.nodes if node.region in planned]
-    deviations: list[tuple[NodeKey, tuple[str, str]]] = []
-    for route, holders in distinct_rows(forwarding.routes):
-        if route.protocol != FROM_CILIUM_MAPS:
-            observed.update(holders)
-        if route.kind != "unicast" or route.region not in planned or route.prefix == DEFAULT_ROUTE:
-            continue
-        for cidr, owners in cidrs.items():
-            inside = route.prefix.subnet_of(cidr)
-            covers = cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints)
-            if (inside or covers) and owners != [route.region]:
-                hops = format_list(hop for hop in _endpoints(route) if hop is not None)
-                description = (
-                    f"a route via {hops}" if hops else f"a route on {format_list(name for _, name in route.gateways)}"
-                )
-                target = f"{route.prefix}, in the service CIDR of " + format_list(map(RegionRef, owners))
-                deviations += product(holders, [(target, description)])
+    observed = _nodes_with_kernel_routes(forwarding)
     return conclude(
         expected="no cluster advertises its service CIDR, and no node has a route to a remote service CIDR",
         examined=sum((node.region, node.name) in observed for node in nodes),
         what="node routing tables",
         measured=format_values(cidrs, f"{len(forwarding.routes)} routes compared with"),
         violations=[
-            *(
-                Finding(
-                    ClusterRef(identity.region),
-                    "to advertise no service CIDR",
-                    f"advertises {format_list(identity.advertised_service_cidrs)}",
-                )
-                for identity in configuration.identities
-                if identity.region in planned and identity.advertised_service_cidrs
-            ),
-            *(
-                Finding(
-                    PathRef(describe_nodes(affected, inventory), target),
-                    "no route: each node translates ClusterIPs locally",
-                    description,
-                    "the route can divert traffic for a local Service to another cluster",
-                )
-                for affected, details in group_by_location(deviations)
-                for target, description in details
-            ),
+            *_advertised_service_cidrs(configuration, planned),
+            *_remote_service_routes(inventory, forwarding, cidrs, planned),
             *_local_service_routes(plan, inventory, forwarding),
         ],
         gaps=[
@@ -228,6 +195,51 @@ def _judge_no_service_routes(
             *missing_node_gaps(nodes, observed, "routes", forwarding.gaps),
         ],
     )
+
+
+def _nodes_with_kernel_routes(forwarding: Forwarding) -> set[NodeKey]:
+    nodes: set[NodeKey] = set()
+    for route, holders in distinct_rows(forwarding.routes):
+        if route.protocol != FROM_CILIUM_MAPS:
+            nodes.update(holders)
+    return nodes
+
+
+def _advertised_service_cidrs(configuration: MeshConfiguration, planned: Container[str]) -> Iterator[Finding]:
+    for identity in configuration.identities:
+        if identity.region in planned and identity.advertised_service_cidrs:
+            observed = f"advertises {format_list(identity.advertised_service_cidrs)}"
+            yield Finding(ClusterRef(identity.region), "to advertise no service CIDR", observed)
+
+
+def _remote_service_routes(
+    inventory: Inventory, forwarding: Forwarding, cidrs: Mapping[IPv4Network, list[str]], planned: Container[str]
+) -> Iterator[Finding]:
+    """Report routes inside a remote service CIDR, and less specific routes that cover it and use a tunnel."""
+    deviations: list[tuple[NodeKey, tuple[str, str]]] = []
+    for route, holders in distinct_rows(forwarding.routes):
+        if route.kind != "unicast" or route.region not in planned or route.prefix == DEFAULT_ROUTE:
+            continue
+        for cidr, owners in cidrs.items():
+            inside = route.prefix.subnet_of(cidr)
+            covering = cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints)
+            if (inside or covering) and owners != [route.region]:
+                where = f"{route.prefix}, in the service CIDR of " + format_list(map(RegionRef, owners))
+                deviations += product(holders, [(where, _describe_service_route(route))])
+    for affected, details in group_by_location(deviations):
+        for target, description in details:
+            yield Finding(
+                PathRef(describe_nodes(affected, inventory), target),
+                "no route: each node translates ClusterIPs locally",
+                description,
+                "the route can divert traffic for a local Service to another cluster",
+            )
+
+
+def _describe_service_route(route: FibRoute) -> str:
+    if hops := format_list(hop for hop in _endpoints(route) if hop is not None):
+        return f"a route via {hops}"
+    return f"a route on {format_list(name for _, name in route.gateways)}"
 
 
 def _local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> list[Finding]:

@@ -44,7 +44,7 @@ DISCONNECT_CLASSES = ("08", "57")
 def test_sessions_survive_control_plane_outage(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """Verify that the loss of a Kubernetes control plane does not affect clients in other regions."""
     relevant = select_outages(outages, (OutageMode.CONTROL_PLANE,))
-    return _judge(
+    return _check_continuity(
         plan, relevant, "The loss of one Kubernetes control plane does not affect SQL clients in other regions",
         {outage.name: surviving_regions(plan, outage) for outage in relevant},
     )  # fmt: skip
@@ -55,7 +55,7 @@ def test_sessions_survive_routing_restart(plan: Plan, outages: Sequence[Outage])
     """Verify that a restart of a routing control plane does not interrupt cross-region traffic."""
     relevant = select_outages(outages, (OutageMode.ROUTING,))
     all_regions = [region.name for region in plan.regions]
-    return _judge(
+    return _check_continuity(
         plan, relevant, "A restart of one region's routing control plane does not affect cross-region traffic",
         {outage.name: all_regions for outage in relevant},
     )  # fmt: skip
@@ -96,7 +96,7 @@ def test_healthy_regions_do_not_restart(plan: Plan, outages: Sequence[Outage]) -
     )
 
 
-def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[str, list[str]]) -> Verdict:
+def _check_continuity(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[str, list[str]]) -> Verdict:
     """Check for stalls, broken sessions and probe loss. `regions` maps outage names to the client regions."""
     limit = plan.budgets.stall.total_seconds()
     violations: list[Finding] = []

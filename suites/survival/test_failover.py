@@ -49,7 +49,7 @@ DIVERGENCE = frozenset({AnomalyKind.DIVERGENT})
 def test_failover_after_pod_loss(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """Verify failover within the RTO when a region loses power or its database pods."""
     relevant = select_outages(outages, PROCESS_FAILURES, regions=1)
-    return _judge(
+    return _check_downtime(
         plan, relevant, "one region loses power or its database pods", [], warnings=untested_regions(plan, relevant)
     )
 
@@ -57,7 +57,7 @@ def test_failover_after_pod_loss(plan: Plan, outages: Sequence[Outage]) -> Verdi
 @requirement("DB-SURV-002", disruptive=True)
 def test_failover_after_partition(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """Verify failover within the RTO when a region is partitioned."""
-    return _judge(plan, select_outages(outages, PARTITIONS, regions=1), "one region is partitioned", [])
+    return _check_downtime(plan, select_outages(outages, PARTITIONS, regions=1), "one region is partitioned", [])
 
 
 @requirement("DB-SURV-011", disruptive=True)
@@ -75,7 +75,7 @@ def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], dat
         return not_tested("", "needs an outage of the primary region", opt_in=True)
     lost = {outage.regions[0] for outage in relevant}
     untested = [f"the loss of the primary region {name} was not tested" for name in primaries if name not in lost]
-    return _judge(plan, relevant, "the primary region is lost", gaps, violations, warnings=untested)
+    return _check_downtime(plan, relevant, "the primary region is lost", gaps, violations, warnings=untested)
 
 
 @requirement("DB-SURV-014", disruptive=True)
@@ -125,7 +125,7 @@ def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage
     )
 
 
-def _judge(
+def _check_downtime(
     plan: Plan,
     relevant: Sequence[Outage],
     condition: str,

@@ -24,7 +24,7 @@ from meshproof.model.measurements import format_values
 def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that the SQL port rejects plaintext logins."""
     database = database_of(plan)
-    return _judge_rejections(
+    return _check_logins_rejected(
         plan,
         tls,
         (LoginKind.PLAINTEXT,),
@@ -81,7 +81,7 @@ def _insecure_consoles(tls: Tls, handshakes: Iterable[PresentedChain], plain: It
 @requirement("SEC-TLS-013")
 def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
     """Verify that logins without valid credentials are rejected."""
-    return _judge_rejections(
+    return _check_logins_rejected(
         plan,
         tls,
         (LoginKind.WITHOUT_CREDENTIALS, LoginKind.FOREIGN_CERTIFICATE),
@@ -93,7 +93,7 @@ def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
 @requirement("SEC-TLS-014")
 def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that demo users cannot log in with their published password."""
-    return _judge_rejections(
+    return _check_logins_rejected(
         plan,
         tls,
         (LoginKind.PUBLISHED_PASSWORD,),
@@ -107,7 +107,7 @@ def test_untrusted_nodes_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that inter-node mTLS rejects a certificate from an untrusted CA."""
     database = database_of(plan)
     protocol = "RPC" if database.engine == COCKROACHDB else "replication"
-    return _judge_rejections(
+    return _check_logins_rejected(
         plan,
         tls,
         (LoginKind.FOREIGN_NODE,),
@@ -116,7 +116,9 @@ def test_untrusted_nodes_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-def _judge_rejections(plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str) -> Verdict:
+def _check_logins_rejected(
+    plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str
+) -> Verdict:
     logins = [login for login in tls.logins if login.attempt in attempts and login.port is not DatabasePort.CONSOLE]
     violations: dict[tuple[str, str, LoginKind, str], Finding] = {}
     gaps: list[Finding] = []

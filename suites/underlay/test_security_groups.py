@@ -47,7 +47,7 @@ ADMIN_PORTS = {"SSH": PORTS[PortRole.SSH], "the Kubernetes API": PORTS[PortRole.
 @requirement("NET-UNDR-006", needs=["cloud-network"], supplementary=True)
 def test_security_groups_allow_ping(plan: Plan, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow ICMP echo requests from remote nodes (NET-UNDR-006)."""
-    return _judge_ingress(
+    return _check_ingress(
         plan, node_networks, icmp_ingress(plan, "ping", ECHO_REQUEST), "pings from the nodes of other regions"
     )
 
@@ -56,12 +56,12 @@ def test_security_groups_allow_ping(plan: Plan, node_networks: CloudNetworks) ->
 def test_security_groups_allow_tunnel(plan: Plan, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
     if plan.encrypted:
-        return _judge_ingress(plan, node_networks, encryption_ingress(plan), "encrypted traffic between any two nodes")
+        return _check_ingress(plan, node_networks, encryption_ingress(plan), "encrypted traffic between any two nodes")
     if plan.vpc_routes_pods:
-        return _judge_ingress(plan, node_networks, pod_ingress(plan), "traffic from the pod CIDRs of all regions")
+        return _check_ingress(plan, node_networks, pod_ingress(plan), "traffic from the pod CIDRs of all regions")
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable("security groups allow tunnel traffic", "cni.encapsulation is none")
-    return _judge_ingress(plan, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
+    return _check_ingress(plan, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
 
 
 @requirement("NET-UNDR-011", needs=["cloud-network"], supplementary=True)
@@ -84,7 +84,7 @@ def test_security_groups_allow_required_ports(
     if port_plan.connections and not required and not gaps:
         reason = "needs a NodePort: the Service has only load balancers"
         return not_tested(f"security groups allow {traffic}", reason, opt_in=True)
-    verdict = _judge_ingress(plan, node_networks, required, traffic, gaps)
+    verdict = _check_ingress(plan, node_networks, required, traffic, gaps)
     warnings = [*verdict.warnings, *port_plan.warnings]
     if any(each.via_load_balancer for each in port_plan.connections):
         warnings.append("the nodes' security groups do not cover load balancers")
@@ -98,10 +98,10 @@ def test_security_groups_allow_pmtu_discovery(plan: Plan, node_networks: CloudNe
         reason = "security groups are stateful, and without a tunnel the pods' probes observe this message directly"
         return not_applicable("security groups allow ICMP Fragmentation Needed", reason)
     required = icmp_ingress(plan, "ICMP Fragmentation Needed", FRAGMENTATION_NEEDED)
-    return _judge_ingress(plan, node_networks, required, "ICMP Fragmentation Needed from the other regions")
+    return _check_ingress(plan, node_networks, required, "ICMP Fragmentation Needed from the other regions")
 
 
-def _judge_ingress(
+def _check_ingress(
     plan: Plan,
     networks: CloudNetworks,
     required: Sequence[RequiredIngress],
