@@ -31,4 +31,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - name: Allow user namespaces for tests/namespaces
+        if: matrix.targets == 'test' || matrix.targets == 'coverage'
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: make ${{ matrix.targets }} PYTHON=python

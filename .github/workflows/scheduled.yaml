@@ -19,9 +19,8 @@ jobs:
           - test-lab
           - test-clouds
           - test-kernel
-          - prove ARGS="--profile aws-calico --narrow"
-          - prove ARGS="--profile azure-cilium --narrow"
-          - prove ARGS="--sample 20"
+          - prove ARGS="--batch 8 --reports reports/batch"
+          - prove ARGS="--sample 20 --reports reports/sample"
           - verify-real PROFILE=aws-calico
           - verify-real PROFILE=azure-cilium
     runs-on: ubuntu-24.04

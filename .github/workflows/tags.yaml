@@ -16,6 +16,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - name: Allow user namespaces for tests/namespaces
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: make check test dist image
       - name: Compare the tag with the version
         run: test -f "dist/meshproof-${GITHUB_REF_NAME#v}.tar.gz"
