@@ -24,6 +24,7 @@ from meshproof.lab.runtime import cgroups
 from meshproof.lab.runtime.host import NAMESPACES, check_host, search_path
 from meshproof.lab.runtime.identities import ADMIN, VERIFIER
 from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.pidfd import pidfd_open
 from meshproof.lab.runtime.stages import Stage, milestones
 from meshproof.lab.runtime.supervisor import DETACH, ContainerConfig
 from meshproof.lab.state import DEAD, Lab, LabState, write_state
@@ -115,7 +116,7 @@ def await_stage(lab: Lab, stage: Stage, *, timeout: timedelta = START_TIMEOUT, p
     deadline = time.monotonic() + timeout.total_seconds()
     reported = 0
     try:
-        pidfd = os.pidfd_open(lab.state.process.pid)
+        pidfd = pidfd_open(lab.state.process.pid)
     except ProcessLookupError:
         raise _exit_error(lab) from None
     try:

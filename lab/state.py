@@ -16,6 +16,7 @@ from filelock import FileLock
 
 from meshproof.lab.runtime import cgroups
 from meshproof.lab.runtime.paths import LabFolder
+from meshproof.lab.runtime.pidfd import pidfd_open, pidfd_send_signal
 from meshproof.lab.runtime.stages import Stage, milestones
 from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.errors import ProvisionError
@@ -195,13 +196,13 @@ def remove(lab: Lab) -> None:
 def _kill(process: Process, groups: list[Path]) -> bool:
     """Send SIGKILL and return whether the process exited in time."""
     try:
-        descriptor = os.pidfd_open(process.pid)
+        descriptor = pidfd_open(process.pid)
     except ProcessLookupError:
         return True
     try:
         if not process.alive:  # check after pidfd_open to rule out PID reuse
             return True
-        signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+        pidfd_send_signal(descriptor, signal.SIGKILL)
         poller = select.poll()
         poller.register(descriptor, select.POLLIN)
         for _ in range(math.ceil(STOP_TIMEOUT.total_seconds())):

@@ -105,6 +105,7 @@ def _client_context(ca_file: str) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # like CockroachDB, trust an intermediate CA
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # on from Python 3.13; it rejects certificates that Go accepts
     return context
 
 
