@@ -16,6 +16,10 @@ def test_page_is_current():
     assert PAGE.read_text() == render_page(published_trials()), "run `make proof-table`"
 
 
+def test_every_requirement_has_a_detected_fault_or_a_reason():
+    assert unproven(published_trials()) == [], 'run `make prove ARGS="--fault NAME"`, then `make proof-table`'
+
+
 @pytest.mark.parametrize("requirement", WITHOUT_FAULT)
 def test_substitute_tests_exist(requirement):
     file, _, name = WITHOUT_FAULT[requirement][1].partition("::")
