@@ -48,7 +48,7 @@ def test_closed_port_is_refused(pod, kind):
 def test_silent_udp_port_is_dropped(pod):
     with bound(socket.SOCK_DGRAM) as port:
         (row,) = pod.probe("udp", ["127.0.0.1", port, "unused"], tries=3, timeout=0.3)
-    assert (row["outcome"], row["sends"]) == ("dropped", 3)
+    assert row["outcome"] == "dropped"
     assert "3 tries" in row["detail"]
 
 

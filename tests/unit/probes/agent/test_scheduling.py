@@ -38,6 +38,17 @@ def test_disturbed_timeout_is_taken_again(kind, delay, samples):
             silent.accept() if kind == "tcp" else silent.recv(1)
 
 
+@pytest.mark.parametrize(("delay", "sends"), [(0, 3), (1, 6)])
+def test_each_sample_sends_every_try(delay, sends):
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        batch = make_batch({"kind": "udp", "targets": [[*silent.getsockname(), ""]], "timeout": 0.01, "tries": 3})
+        loop, totals = EventLoop(), iter([0])
+        loop.delay.update = lambda _waited: setattr(loop.delay, "total", next(totals, delay))
+        loop.run([batch], time.monotonic() + 60)
+    assert (batch.outcome[0], batch.columns["sends"][0]) == ("dropped", sends)
+
+
 def test_arrival_time_is_the_kernels(monkeypatch):
     batch = make_batch({"kind": "udp", "targets": []})
     loop = EventLoop()
