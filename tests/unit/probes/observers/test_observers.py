@@ -477,7 +477,7 @@ def test_repeated_idle_check_gets_the_first_result(deployed):
         first, second = observe_idle(mesh, probe_set), observe_idle(mesh, probe_set)
     finally:
         for pod in probe_set.pods:
-            mesh.cluster(pod.region).local.run({"op": "stop", "name": f"{pod.name}-idle"})
+            mesh.cluster(pod.region).local.run({"op": "stop", "name": f"{pod.name}-idle-0"})
     assert first == second
     assert [(each.survived, each.control) for each in first.samples] == [(True, True)] * 4
 
