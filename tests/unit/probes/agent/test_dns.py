@@ -133,6 +133,7 @@ def test_responses_keep_query_order(pod):
         )
     assert [response["outcome"] for response in responses] == ["dropped", "open", "open"]
     assert responses[0]["seconds"] == 0.3
+    assert responses[0]["sends"] >= 2
     assert responses[0]["sends"] % 2 == 0  # a sample is repeated after a scheduling delay; see test_scheduling.py
 
 
