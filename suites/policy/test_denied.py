@@ -53,7 +53,7 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
     excess, unknown = remainder_findings(plan, policies, enforcement, None)
     senders = {flow.source for flow in observed_flows(enforcement) if flow.source.kind is PeerKind.MEMBER}
     without_listeners = {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
-    open_ports, scan_gaps = scan_findings(scans_from(enforcement, role=DATABASE), predictor)
+    open_ports, scan_gaps = scan_findings(scans_from(enforcement, database=True), predictor)
     required: dict[Hashable, str] = {
         (a, b, protocol): PathRef(
             f"undeclared {protocol} ports, {DATABASE} pods of " + RegionRef(a), f"{DATABASE} pods of " + RegionRef(b)
@@ -88,7 +88,7 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
     predictor = shared_predictor(policies, plan, enforcement.participants)
-    scans = scans_from(enforcement, role="")
+    scans = scans_from(enforcement, database=False)
     open_ports, scan_gaps = scan_findings(scans, predictor)
     coverage, scan_remarks = ingress_coverage(scans, enforcement, predictor)
     probes = "probes from pods" if enforcement.gaps_naming(NODE_PROBES_DISABLED) else "probes"

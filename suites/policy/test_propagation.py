@@ -78,9 +78,9 @@ def test_pods_without_a_role_connect(plan: Plan, policies: Policies, enforcement
 
 @requirement("NET-POL-015", needs=["policy"])
 def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """Verify that policy applies to new connections to a relabelled or recreated pod (NET-POL-015)."""
+    """Verify that policy applies to new connections to a new or relabelled pod (NET-POL-015)."""
     predictor = PolicyPredictor(plan, policies, enforcement.participants)
-    expected = "policy applies to new connections to a pod that is labelled later or recreated"
+    expected = "policy applies to new connections to a new pod, and to one whose labels change"
     unused = {gap.region: gap.error for gap in unused_test_pods(enforcement)}
     if len(unused) == len(plan.regions):
         reason = (
@@ -92,18 +92,18 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
         (flow for flow in flows if not flow.trial.before_labelling), predictor
     )
     enforced = _check_flows_after_change(plan, enforcement, predictor, after)
-    failed_controls = [flow for flow in flows if flow.trial.before_labelling and flow.result is not FlowResult.PASSED]
+    unlabelled = _check_flows_without_labels(flow for flow in flows if flow.trial.before_labelling)
     return conclude(
         expected=expected,
         examined=enforced.examined,
-        what="new connections to relabelled or recreated test pods",
+        what="new connections to new or relabelled test pods",
         measured=format_counts(f"{flow.port_label} {flow.trial.outcome.value}" for flow in after),
-        violations=enforced.violations,
+        violations=[*enforced.violations, *unlabelled.violations],
         gaps=[
             *probe_gaps(enforcement, "participants", "trials", "changes"),
             *unrepresentative,
             *enforced.gaps,
-            *(_failed_control_finding(group) for group in group_by_peers(failed_controls).values()),
+            *unlabelled.gaps,
             *_unprobed_changes(plan, flows, skip_regions=set(unused)),
         ],
         warnings=(
@@ -113,7 +113,7 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
     )
 
 
-_POD_CHANGES = {ProbeMode.LABELLED_LATER: "that is labelled later", ProbeMode.AFTER_RESTART: "that is recreated"}
+_POD_CHANGES = {ProbeMode.LABELLED_LATER: "that is labelled later", ProbeMode.NEW_POD: "that is new"}
 
 
 def _check_flows_after_change(
@@ -145,6 +145,17 @@ def _check_flows_after_change(
     return found
 
 
+def _check_flows_without_labels(flows: Iterable[ObservedFlow]) -> Findings:
+    """Check that a pod without the database labels is as reachable as the pod without a role next to it."""
+    failed = [flow for flow in flows if flow.result is not FlowResult.PASSED]
+    still_denied = group_by_peers(flow for flow in failed if not flow.uncertainty)
+    undecided = group_by_peers(flow for flow in failed if flow.uncertainty)
+    found = Findings()
+    found.violations += map(_still_denied_finding, still_denied.values())
+    found.gaps += map(_failed_control_finding, undecided.values())
+    return found
+
+
 def _unprobed_changes(plan: Plan, flows: Sequence[ObservedFlow], *, skip_regions: set[str]) -> Iterable[Finding]:
     required: dict[Hashable, str] = {}
     for region in plan.regions:
@@ -158,6 +169,15 @@ def _blocked_finding(group: list[ObservedFlow]) -> Finding:
     cause = "the CNI agent has not processed the pod change"
     return Finding(
         flow_subject(group[0]), f"{format_flows(group)} to be allowed", f"{format_flows(group)} blocked", cause
+    )
+
+
+def _still_denied_finding(group: list[ObservedFlow]) -> Finding:
+    return Finding(
+        subject=flow_subject(group[0]),
+        expected=f"{format_flows(group)} to be allowed while the pod lacks the database labels",
+        observed="blocked, although a pod without a role on the same node is reachable",
+        cause="the CNI agent has not processed the removal of the labels",
     )
 
 

@@ -212,8 +212,13 @@ class ProbeMode(str, Enum):
     ESTABLISHED = "established"
     """Over a connection that was established before the policy selected the pod."""
 
-    AFTER_RESTART = "after-restart"
-    """To a recreated pod."""
+    NEW_POD = "new-pod"
+    """To a pod that has just been created with its labels."""
+
+    @classmethod
+    def _missing_(cls, value: object) -> "ProbeMode | None":
+        """Read earlier recordings, in which that pod replaced another."""
+        return cls.NEW_POD if value == "after-restart" else None
 
 
 class PeerKind(str, Enum):

@@ -1,30 +1,34 @@
-"""Find the sources and targets of the policy probes: test pods, real pods, nodes, DNS and external hosts."""
+"""Find the existing sources and targets of the policy probes: probe pods, real pods, nodes, DNS and external hosts."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 
+from meshproof.analysis.policy.conformance.observed import intent_of
 from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import Gap, Participant, PeerKind
-from meshproof.model.fleet import Capability
-from meshproof.model.plan import DATABASE, PolicyPlan
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.pods import (
     LISTENER_SUFFIX,
     PolicyPod,
-    PolicyPodSet,
+    pick_nodes,
+    start_listeners,
     unprivileged_ports,
 )
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_probe, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
-from meshproof.probes.runtime.probe_pods import ProbeSet
-from meshproof.probes.runtime.workloads import lasting_pods, role_pods, sending_roles
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.workloads import client_role, lasting_pods, role_pods, sending_roles
 
 SCAN_SUFFIX = "sweep"
 """Appended to the pod name to form the agent's name for the listeners of the port scan."""
@@ -47,12 +51,16 @@ class Endpoints:
     ipv6: tuple[str, ...] | None
 
 
-def discover_endpoints(clusters: Clusters, probe_set: ProbeSet, pod_set: PolicyPodSet) -> Endpoints:
-    """Return the test pods, their nodes, the roles' real pods, the API and DNS servers, and the egress host."""
+def discover_endpoints(clusters: Clusters, probe_set: ProbeSet) -> Endpoints:
+    """Return two nodes per region with their probe pods, the real pods, the API and DNS servers and the egress host.
+
+    The probe pods in the pod network get the listeners of test pods.
+    """
     plan = clusters.fleet.plan
     assert plan.policy is not None
-    endpoints = [to_flow_endpoint(test_pod) for test_pod in pod_set.test_pods]
-    nodes = {(test_pod.pod.region, test_pod.pod.node) for test_pod in pod_set.test_pods if not test_pod.scan_only}
+    nodes = {(region, node) for region in clusters.regions for node in pick_nodes(probe_set, region)}
+    gaps: list[Gap] = []
+    endpoints = _listening_probe_pods(clusters, probe_set, nodes, gaps)
     endpoints += [
         FlowEndpoint(
             Participant(pod.region, PeerKind.NODE, pod.node, pod.address, node=pod.node, ipv6_address=pod.ipv6_address),
@@ -60,12 +68,12 @@ def discover_endpoints(clusters: Clusters, probe_set: ProbeSet, pod_set: PolicyP
             identity=pod.identity,
         )
         for pod in probe_set.on_hosts()
-        if (pod.region, pod.node) in nodes and pod.address is not None
+        if pod.node_key in nodes and pod.address is not None
     ]
-    gaps: list[Gap] = []
+    unread: list[Gap] = []
     ipv6: list[str] = []
     for region, result in clusters.observe_regions(
-        partial(_in_cluster, clusters, plan.policy, probe_set), gaps, "workload pods and API server", ("trials",)
+        partial(_in_cluster, clusters, plan.policy, probe_set), unread, "workload pods and API server", ("trials",)
     ).items():
         members, has_ipv6 = result
         endpoints += members
@@ -80,14 +88,36 @@ def discover_endpoints(clusters: Clusters, probe_set: ProbeSet, pod_set: PolicyP
     if plan.egress is not None:
         host = Participant("", PeerKind.OUTSIDE, f"port {plan.egress.port}", plan.egress.address)
         endpoints.append(FlowEndpoint(host, port=plan.egress.port))
-    families = None if gaps else tuple(ipv6)
+    families = None if unread else tuple(ipv6)
     if Capability.WORKLOAD_PROBES in clusters.fleet.capabilities:
         gaps += (
             Gap(pod.region, f"flows from {pod.name}", f"no probe pod on node {pod.node} may enter it", ("trials",))
             for pod in (each.participant for each in endpoints if each.pod is None)
             if pod.role == DATABASE
         )
-    return Endpoints(tuple(endpoints), tuple(gaps), families)
+    return Endpoints(tuple(endpoints), (*gaps, *unread), families)
+
+
+def as_policy_pod(fleet: Fleet, probe_set: ProbeSet, pod: ProbePod) -> PolicyPod:
+    """Return a probe pod or client pod with its role, without listeners."""
+    if client_role(fleet) and pod in probe_set.clients():
+        return PolicyPod(pod, PeerKind.ROLE, CLIENT, unrestricted=not pod.client_only)
+    return PolicyPod(pod, PeerKind.NO_ROLE, unrestricted=not pod.client_only)
+
+
+def _listening_probe_pods(
+    clusters: Clusters, probe_set: ProbeSet, nodes: Container[NodeKey], gaps: list[Gap]
+) -> list[FlowEndpoint]:
+    """Return one probe pod and any client pod of each node. One whose listeners do not start adds a gap."""
+    ports = unprivileged_ports(intent_of(clusters.fleet.plan))
+    pods = {(pod.node_key, pod.client_only): pod for pod in probe_set.pods if pod.node_key in nodes and not pod.on_host}
+    endpoints = []
+    for pod, result in clusters.each(pods.values(), lambda pod: pod.region, partial(start_listeners, ports=ports)):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap.of(pod.region, f"listeners of {pod.name}", result))
+        else:
+            endpoints.append(to_flow_endpoint(replace(as_policy_pod(clusters.fleet, probe_set, pod), listeners=result)))
+    return endpoints
 
 
 def _in_cluster(
@@ -193,4 +223,5 @@ def to_flow_endpoint(test_pod: PolicyPod) -> FlowEndpoint:
         test_pod.node_ports,
         unrestricted=test_pod.unrestricted,
         scan_only=test_pod.scan_only,
+        relabelled=test_pod.relabelled,
     )

@@ -6,7 +6,6 @@ an unrestricted pod near each end. With dual stack, the matrix and the port scan
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
@@ -22,13 +21,14 @@ from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy.bypass import probe_node_ports, probe_spoofing
 from meshproof.probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
+from meshproof.probes.observers.policy.existing_pods import ExistingPods, use_existing_pods
 from meshproof.probes.observers.policy.flows import FlowEndpoint, await_flows, probe_flows, unsent
-from meshproof.probes.observers.policy.ingress_scan import scan_ingress
+from meshproof.probes.observers.policy.ingress_scan import no_role_sources, probe_pod_sources, scan_ingress
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
-from meshproof.probes.observers.policy.port_scan import sweep_ports
-from meshproof.probes.observers.policy.propagation import as_database_pod, recreated_test_pods
+from meshproof.probes.observers.policy.port_scan import SweepResults, sweep_ports
+from meshproof.probes.observers.policy.propagation import new_pod_flows, probe_relabelling
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
@@ -41,82 +41,101 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
     yield from selector_rules(scope.fleet.probe_namespace)
     if namespace != scope.fleet.probe_namespace:
         yield from probe_rules(namespace) + selector_rules(namespace)
-    yield RbacRule("patch", "", "pods", namespace, "to add the database's labels to a running probe pod")
+    yield RbacRule("patch", "", "pods", namespace, "to change the labels of a running test pod")
     if scope.has(Capability.NODE_PROBES):  # the Services are garbage-collected with the test pods
         yield RbacRule("create", "", "services", namespace, "to test whether a NodePort bypasses policy", optional=True)
 
 
-@observer("enforcement", cross_region=True, rbac=_rules, depends_on=Dependency.WORKLOADS)
+# A port scan occupies source ports of a probe pod, among which `loss` chooses its own.
+@observer("enforcement", after=["loss"], cross_region=True, rbac=_rules, depends_on=Dependency.WORKLOADS)
 def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
-    """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
+    """Create the test pods that existing pods cannot replace, run all probes and delete the pods.
+
+    Raises:
+        ProbeError: no test pod started.
+    """
     plan, policy = clusters.fleet.plan, clusters.fleet.plan.policy
     if policy is None or Capability.POLICY not in clusters.fleet.capabilities:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
-    with ExitStack() as stack:
-        pool = stack.enter_context(ThreadPoolExecutor(max_workers=5, thread_name_prefix="policy"))
-        policy_job = pool.submit(_policies, clusters)
-        pod_set = stack.enter_context(deployed_test_pods(clusters, probe_set))
-        found, policies = discover_endpoints(clusters, probe_set, pod_set), policy_job.result()
-        unused = _unrepresentative(plan, policies, [*found.endpoints, *map(as_database_pod, pod_set.to_relabel)])
-        matrix = FlowMatrix(policy, plan.services_routed, tuple(each for each in found.endpoints if each not in unused))
-        _await_test_pods(clusters, matrix, policies)
-        # The scan takes longest. Its indexes stay valid, because endpoints are only appended.
-        ingress_job = pool.submit(scan_ingress, clusters, matrix, SweepWidth(clusters.port_scan_width))
-        to_relabel = [each for each in pod_set.to_relabel if as_database_pod(each) not in unused]
-        changes = stack.enter_context(recreated_test_pods(clusters, probe_set, matrix, to_relabel))
-        matrix = replace(matrix, endpoints=matrix.endpoints + changes.recreated)
-        _await_test_pods(clusters, matrix, policies, first_new=len(matrix.endpoints) - len(changes.recreated))
-        endpoints, unopened = stack.enter_context(listening_in_database_pods(clusters, matrix.endpoints))
-        matrix = replace(matrix, endpoints=endpoints)
-        sweep_job = pool.submit(sweep_ports, clusters, matrix, SweepWidth(clusters.port_scan_width))
-        bypass_job = pool.submit(probe_node_ports, clusters, matrix)
-        spoof_job = pool.submit(probe_spoofing, clusters, matrix)
-        stack.callback(pool.shutdown)  # the jobs end before their pods are deleted
-        direct = probe_flows(clusters, matrix.endpoints, matrix.flows())
-        scans, ingress = sweep_job.result(), ingress_job.result()
-        bypass, spoofed = bypass_job.result(), spoof_job.result()
-        ipv6 = probe_ipv6(clusters, matrix) if plan.dual_stack else Enforcement((), ())
+    policies = _policies(clusters)
+    found = discover_endpoints(clusters, probe_set)
+    matrix = FlowMatrix(policy, plan.services_routed, found.endpoints)
+    existing = use_existing_pods(clusters, probe_set, matrix, policies)
+    with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
+        # This scan takes longest, so it neither waits for the test pods nor keeps them running.
+        scan_job = pool.submit(scan_ingress, clusters, existing.matrix, _width(clusters), existing.scan_sources)
+        with deployed_test_pods(clusters, probe_set, existing.needs) as (test_pods, unstarted):
+            facts = _probe_with_test_pods(clusters, probe_set, existing, test_pods, policies)
+        facts = _with_scans(facts, scan_job.result())
+    gaps = (*unstarted, *found.gaps, *facts.gaps, *_untested(clusters, facts))
+    return replace(facts, gaps=gaps, ipv6=found.ipv6)
+
+
+def _probe_with_test_pods(
+    clusters: Clusters, probe_set: ProbeSet, existing: ExistingPods, test_pods: Sequence[PolicyPod], policies: Policies
+) -> Enforcement:
+    """Run all probes except the scans from probe pods. The existing endpoints keep their indexes."""
+    plan, started = clusters.fleet.plan, [to_flow_endpoint(each) for each in test_pods]
+    unused = _unrepresentative(plan, policies, [*existing.matrix.endpoints, *started])
+    matrix = existing.matrix.extended(each for each in started if each not in unused)
+    _await_test_pods(clusters, matrix, policies)
+    to_scan = {target: pod for target, pod in no_role_sources(matrix).items() if target not in existing.scan_sources}
+    with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
+        scan_job = pool.submit(scan_ingress, clusters, matrix, _width(clusters), to_scan)
+        facts = _probe_ipv4(clusters, matrix)
+        ipv6 = probe_ipv6(clusters, matrix, policies) if plan.dual_stack else Enforcement((), ())
         witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
-    gaps = [
-        *pod_set.gaps,
-        *found.gaps,
-        *unopened,
-        *direct.gaps,
-        *scans.gaps,
-        *ingress.gaps,
-        *changes.gaps,
-        *bypass.gaps,
-        *spoofed.gaps,
-    ]
-    gaps += dict.fromkeys(
+        relabelling = probe_relabelling(clusters, matrix)
+        facts = _with_scans(facts, scan_job.result())
+    unused_gaps = dict.fromkeys(
         Gap(each.participant.region, "database test pods", reason, (TEST_PODS_UNUSED,))
         for each, reason in unused.items()
     )
-    if missing := missing_capability_verdict(clusters.fleet, frozenset({Capability.NODE_PROBES})):
-        gaps.append(Gap("", "ingress from nodes and through NodePorts", missing.observed, (NODE_PROBES_DISABLED,)))
-    sctp_regions = {
-        test_pod.pod.region
-        for test_pod in pod_set.test_pods
-        if any(protocol == "SCTP" for protocol, _ in test_pod.listeners)
-    }
-    gaps += (
-        Gap(region, "flows over SCTP", "no test pod could open an SCTP listener", ("sctp",))
-        for region in clusters.regions
-        if region not in sctp_regions
-    )
-    participants = (
-        *direct.participants(matrix.endpoints),
-        *(endpoint.participant for endpoint in (*changes.relabelled, *unused)),
-    )
     ipv4 = Enforcement(
-        participants,
-        (*direct.trials, *changes.trials, *bypass.trials, *spoofed.trials),
-        (*scans.sweeps, *ingress.sweeps),
-        tuple(gaps),
-        found.ipv6,
-        witnesses,
+        participants=(*facts.participants, *(each.participant for each in unused)),
+        trials=(*facts.trials, *relabelling.trials),
+        sweeps=facts.sweeps,
+        gaps=(*facts.gaps, *relabelling.gaps, *unused_gaps),
+        witnesses=witnesses,
     )
     return merge_families(ipv4, ipv6)
+
+
+def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix) -> Enforcement:
+    """Probe the matrix and the bypasses, and scan between database pods, all at once."""
+    with (
+        listening_in_database_pods(clusters, matrix.endpoints) as (endpoints, unopened),
+        ThreadPoolExecutor(max_workers=3, thread_name_prefix="policy") as pool,
+    ):
+        matrix = replace(matrix, endpoints=endpoints)
+        sweep_job = pool.submit(sweep_ports, clusters, matrix, _width(clusters))
+        bypass_jobs = [pool.submit(probe, clusters, matrix) for probe in (probe_node_ports, probe_spoofing)]
+        direct = probe_flows(clusters, endpoints, [*matrix.flows(), *new_pod_flows(matrix)])
+        batches = [direct, *(job.result() for job in bypass_jobs)]
+        facts = Enforcement(
+            participants=direct.participants(endpoints),
+            trials=tuple(trial for batch in batches for trial in batch.trials),
+            gaps=(*unopened, *(gap for batch in batches for gap in batch.gaps)),
+        )
+        return _with_scans(facts, sweep_job.result())
+
+
+def _width(clusters: Clusters) -> SweepWidth:
+    return SweepWidth(clusters.port_scan_width)
+
+
+def _with_scans(facts: Enforcement, scans: SweepResults) -> Enforcement:
+    return replace(facts, sweeps=(*facts.sweeps, *scans.sweeps), gaps=(*facts.gaps, *scans.gaps))
+
+
+def _untested(clusters: Clusters, facts: Enforcement) -> Iterator[Gap]:
+    """Yield a gap for the probes that the tier or the kernel rules out."""
+    if missing := missing_capability_verdict(clusters.fleet, frozenset({Capability.NODE_PROBES})):
+        yield Gap("", "ingress from nodes and through NodePorts", missing.observed, (NODE_PROBES_DISABLED,))
+    with_sctp = {pod.region for pod in facts.participants if any(protocol == "SCTP" for protocol, _ in pod.listening)}
+    for region in clusters.regions:
+        if region not in with_sctp:
+            yield Gap(region, "flows over SCTP", "no test pod could open an SCTP listener", ("sctp",))
 
 
 def _policies(clusters: Clusters) -> Policies:
@@ -133,20 +152,19 @@ def _unrepresentative(plan: Plan, policies: Policies, endpoints: Sequence[FlowEn
     return {each: reason for each in endpoints if (reason := predictor.difference(each.participant))}
 
 
-def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies, *, first_new: int = 0) -> None:
+def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies) -> None:
     """Wait for the allowed flows of new pods, which policy admits only after their addresses have propagated."""
     predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
     flows = [
         flow
         for flow in matrix.declared_flows()
         for each in [unsent(matrix.endpoints, flow)]
-        if max(flow.source, flow.target) >= first_new
         if PeerKind.ROLE in (each.source.kind, each.target.kind) and not predictor.denies(each)
     ]
     await_flows(clusters, matrix.endpoints, flows, within=clusters.fleet.plan.budgets.pod_ready)
 
 
-def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix) -> Enforcement:
+def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies) -> Enforcement:
     """Probe between the endpoints that have an IPv6 address. A test pod without one becomes a gap."""
     candidates = [each for each in ipv4.endpoints if each.listener_name or each.participant.ipv6_address]
     results = clusters.each(candidates, lambda each: each.participant.region, partial(_over_ipv6, clusters.fleet.plan))
@@ -159,8 +177,10 @@ def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix) -> Enforcement:
     with listening_in_database_pods(clusters, ready) as (endpoints, unopened):
         matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
         direct = probe_flows(clusters, endpoints, matrix.flows())
-        scans = sweep_ports(clusters, matrix, SweepWidth(clusters.port_scan_width))
-        ingress = scan_ingress(clusters, matrix, SweepWidth(clusters.port_scan_width))
+        scans = sweep_ports(clusters, matrix, _width(clusters))
+        predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
+        sources = no_role_sources(matrix) | probe_pod_sources(matrix, predictor)
+        ingress = scan_ingress(clusters, matrix, _width(clusters), sources)
     gaps += (
         replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps, *ingress.gaps)
     )
@@ -185,7 +205,7 @@ def _over_ipv6(plan: Plan, cluster: Cluster, endpoint: FlowEndpoint) -> FlowEndp
     participant = endpoint.participant
     if endpoint.pod and endpoint.pod.workload:
         member = replace(participant, family=6, listening=())
-        return FlowEndpoint(member, endpoint.pod.over_ipv6(plan), identity=endpoint.identity)
+        return replace(endpoint, participant=member, pod=endpoint.pod.over_ipv6(plan), listener_name="")
     if endpoint.pod is None or not endpoint.listener_name:
         return replace(endpoint, participant=replace(participant, family=6))
     ports = sorted({port for _, port in participant.listening})

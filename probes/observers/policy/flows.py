@@ -59,7 +59,9 @@ class FlowEndpoint:
         node_ports: (TCP port, NodePort) pairs.
         port: the TCP port of the egress host.
         unrestricted: it is one of the run's regular probe pods, to and from which controls can be sent.
-        scan_only: it exists only to scan the database pods of its node.
+        scan_only: it is an endpoint only to scan the database pods of its node.
+        relabelled: it is a database test pod whose labels are removed and added again, after all other probes.
+        replaces_test_pod: it is a real pod that is probed like a test pod of its role.
     """
 
     participant: Participant
@@ -70,6 +72,8 @@ class FlowEndpoint:
     port: int = 0
     unrestricted: bool = False
     scan_only: bool = False
+    relabelled: bool = False
+    replaces_test_pod: bool = False
 
 
 @dataclass(frozen=True)

@@ -1,12 +1,14 @@
-"""Scan the TCP ports of every real database pod from a pod without a role.
+"""Scan the TCP ports of every real database pod from a probe pod or a test pod without a role.
 
 A full scan is sent only from the target's own node. There, netfilter drops a denied SYN before it confirms the
 conntrack entry. Any other node would keep 65,535 entries for two minutes: half of kube-proxy's smallest table.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import product
 
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, PeerKind, PortSweep
@@ -41,17 +43,20 @@ class _Scan:
     controls: tuple[FlowSpec, ...]
 
 
-def scan_ingress(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> SweepResults:
-    """Scan each pod between positive controls. A source scans one pod at a time. Errors become gaps."""
+def scan_ingress(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth, sources: Mapping[int, int]) -> SweepResults:
+    """Scan each pod between positive controls. A source scans one pod at a time. Errors become gaps.
+
+    `sources` maps the index of each target to that of the pod that scans it.
+    """
     if width is SweepWidth.NONE:
         return SweepResults(())
     # Querying a listener resets its counters, which the concurrent probes need.
     matrix = replace(matrix, endpoints=tuple(replace(each, listener_name="") for each in matrix.endpoints))
-    scans = _plan_scans(matrix, width, sample_ports(clusters, TCP_SAMPLE))
+    sample = sample_ports(clusters, TCP_SAMPLE)
+    scans = [_plan_scan(matrix, source, target, width, sample) for target, source in sources.items()]
     controls = list(dict.fromkeys(control for scan in scans for control in scan.controls))
     by_source = grouped((scan.source, scan) for scan in scans)
-    from_new_pods = [control for control in controls if control.source in by_source]
-    await_flows(clusters, matrix.endpoints, from_new_pods, within=clusters.fleet.plan.budgets.pod_ready)
+    await_flows(clusters, matrix.endpoints, controls, within=clusters.fleet.plan.budgets.pod_ready)
 
     def run(cluster: Cluster, source: int) -> list[PortSweep]:
         return [_run_scan(clusters, cluster, matrix, scan) for scan in by_source[source]]
@@ -67,17 +72,36 @@ def scan_ingress(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> S
     return SweepResults(tuple(sweeps), tuple(gaps))
 
 
-def _plan_scans(matrix: FlowMatrix, width: SweepWidth, sample: tuple[int, ...]) -> list[_Scan]:
-    """A region without a source has a gap for its test pod already."""
-    scans = []
+def probe_pod_sources(matrix: FlowMatrix, predictor: PolicyPredictor) -> dict[int, int]:
+    """Map real database pods to the probe pod on their node, if it has controls and may send to all their ports.
+
+    A probe pod may be a client. Its scan then also finds the ports that are open only to clients.
+    """
+    probes = [index for index, each in enumerate(matrix.endpoints) if each.unrestricted or each.scan_only]
+    return {
+        target: source
+        for target, source in product(matrix.select(PeerKind.MEMBER, DATABASE), probes)
+        if matrix.share_node(source, target)
+        if matrix.controls(source, target) and predictor.allows_all_egress(source, target)
+    }
+
+
+def no_role_sources(matrix: FlowMatrix) -> dict[int, int]:
+    """Map real database pods to the newest pod without a role on their node, or else to that of their region.
+
+    A region without such a pod has a gap for its test pod already.
+    """
+    sources = {}
     for target in matrix.select(PeerKind.MEMBER, DATABASE):
-        pod = matrix.endpoints[target].participant
-        sources = matrix.select(PeerKind.NO_ROLE, region=pod.region)
-        local = [each for each in sources if matrix.endpoints[each].participant.node == pod.node]
-        ports = () if local and width.scans_all_ingress else sample
-        for source in (local or sources)[:1]:
-            scans.append(_Scan(source, target, ports, matrix.controls(source, target)))
-    return scans
+        local = [each for each in matrix.select(PeerKind.NO_ROLE) if matrix.share_node(each, target)]
+        if pods := local or matrix.no_role(matrix.region(target)):
+            sources[target] = pods[-1]
+    return sources
+
+
+def _plan_scan(matrix: FlowMatrix, source: int, target: int, width: SweepWidth, sample: tuple[int, ...]) -> _Scan:
+    in_full = width.scans_all_ingress and matrix.share_node(source, target)
+    return _Scan(source, target, () if in_full else sample, matrix.controls(source, target))
 
 
 def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan) -> PortSweep:

@@ -1,7 +1,7 @@
 """Build the policy test matrix: the endpoints, the flows between them and the positive controls of each denial."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import permutations, product
 
 from meshproof.model.facts import Participant, PeerKind, ProbeMode
@@ -32,6 +32,10 @@ class FlowMatrix:
             participant = endpoint.participant
             self._indexes.setdefault((participant.region, participant.kind, participant.role), []).append(index)
 
+    def extended(self, endpoints: Iterable[FlowEndpoint]) -> "FlowMatrix":
+        """Return a matrix with further endpoints. The indexes of the present ones stay valid."""
+        return replace(self, endpoints=(*self.endpoints, *endpoints))
+
     def participants(self) -> tuple[Participant, ...]:
         """Return the endpoints as facts."""
         return tuple(endpoint.participant for endpoint in self.endpoints)
@@ -52,11 +56,17 @@ class FlowMatrix:
         """
         real = [index for index in self.select(PeerKind.MEMBER, role, region) if self.endpoints[index].pod]
         covered = set() if role == CLIENT else set(map(self.region, real))
-        return [*real, *(each for each in self.select(PeerKind.ROLE, role, region) if self.region(each) not in covered)]
+        own = (each for each in self.select(PeerKind.ROLE, role, region) if not self.endpoints[each].scan_only)
+        return [*real, *(each for each in own if self.region(each) not in covered)]
 
     def region(self, index: int) -> str:
         """Return an endpoint's region."""
         return self.endpoints[index].participant.region
+
+    def share_node(self, one: int, other: int) -> bool:
+        """Return whether two endpoints are on the same node."""
+        a, b = self.endpoints[one].participant, self.endpoints[other].participant
+        return (a.region, a.node) == (b.region, b.node)
 
     def no_role(self, region: str | None = None) -> list[int]:
         """Return the test pods without a role, except those that only scan."""
@@ -131,12 +141,13 @@ class FlowMatrix:
         """Yield the TCP flows from a database pod to the pods of other roles.
 
         Declared flows are probed only against real pods, since a rule that names their namespace does not match test
-        pods. For the same reason they cannot be controls here. Real pods are probed only on their role's ports.
+        pods. For the same reason they cannot be controls here. Real pods are probed only on their role's ports, unless
+        they replace a test pod.
         """
         for role in roles:
             for target in self.select(PeerKind.ROLE, role):
                 open_ports = self.allowed_ports(source, target)
-                controls = self._egress_controls(source, target, "tcp", self._any_tcp_port(target))
+                controls = self._egress_controls(source, target, "tcp", self.any_tcp_port(target))
                 for protocol, port in self.endpoints[target].participant.listening:
                     if protocol == "TCP" and port not in open_ports:
                         yield FlowSpec(source, target, "tcp", port, controls=controls)
@@ -145,6 +156,11 @@ class FlowMatrix:
                 must_pass = port in self.allowed_ports(source, target)
                 controls = () if must_pass else self.controls(source, target, port)
                 yield FlowSpec(source, target, "connect", port, must_pass=must_pass, controls=controls)
+            for target in self.select(PeerKind.MEMBER, role):
+                if self.endpoints[target].replaces_test_pod:
+                    controls = self.controls(source, target, undeclared_port(self.policy))
+                    for port in sorted(set(ports_to_probe(self.policy)).difference(ports)):
+                        yield FlowSpec(source, target, "connect", port, controls=controls)
 
     def _to_infrastructure(self, source: int) -> Iterator[FlowSpec]:
         """Yield the flows from a database pod to DNS, the egress host and the API server."""
@@ -206,13 +222,14 @@ class FlowMatrix:
             return (direct,)
         sender = self.endpoints[source].participant
         if sender.role == DATABASE:
-            port = port or self._any_tcp_port(target)
+            port = port or self.any_tcp_port(target)
             return self._egress_controls(source, target, self._tcp(target, port), port)
         # The path works if the source reaches a pod near the target, and a declared pod near the source the target.
         declared = [*self.senders(DATABASE, sender.region), *self.senders(CLIENT, sender.region)]
         declared.sort(key=lambda index: self.endpoints[index].participant.node != sender.node)
         declared += (index for role in self.policy.roles for index in self.senders(role.name))
-        allowed = next(filter(None, (self._allowed(index, target) for index in declared)), None)
+        lasting = (index for index in declared if not self.endpoints[index].relabelled)
+        allowed = next(filter(None, (self._allowed(index, target) for index in lasting)), None)
         # Without an allowed flow, nothing shows that the target still has its address.
         return tuple(filter(None, (self._source_control(source, target), allowed))) if allowed else ()
 
@@ -223,7 +240,7 @@ class FlowMatrix:
         if declared := next(filter(None, (self._allowed(source, index) for index in database)), None):
             return declared
         neighbour = next((index for index in self.probes_near(target) if index != source), None)
-        return None if neighbour is None else FlowSpec(source, neighbour, "tcp", self._any_tcp_port(neighbour))
+        return None if neighbour is None else FlowSpec(source, neighbour, "tcp", self.any_tcp_port(neighbour))
 
     def _egress_controls(self, source: int, target: int, kind: str, port: int) -> tuple[FlowSpec, ...]:
         """Return an allowed flow from the source, and a flow to the target from a probe pod near the source."""
@@ -254,7 +271,8 @@ class FlowMatrix:
         probes = (i for i, each in enumerate(self.endpoints) if each.unrestricted and self.region(i) == origin.region)
         return sorted(probes, key=lambda probe: self.endpoints[probe].participant.node != origin.node)
 
-    def _any_tcp_port(self, index: int) -> int:
+    def any_tcp_port(self, index: int) -> int:
+        """Return a TCP port of an endpoint's test listeners; 0 if it has none."""
         listening = self.endpoints[index].participant.listening
         return next((port for protocol, port in listening if protocol == "TCP"), 0)
 

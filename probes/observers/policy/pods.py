@@ -6,7 +6,7 @@ database's labels are used for what must not touch the real pods, and instead of
 
 import re
 import secrets
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -19,7 +19,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.pods import with_settings
 from meshproof.model.facts import Gap, PeerKind
-from meshproof.model.facts.policy import INGRESS_SCANS, SweepWidth
+from meshproof.model.facts.policy import INGRESS_SCANS
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
 from meshproof.probes.runtime import deploy
@@ -27,7 +27,7 @@ from meshproof.probes.runtime.agent_client import start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
-from meshproof.probes.runtime.workloads import client_role, look_alike_namespace, running_pods
+from meshproof.probes.runtime.workloads import look_alike_namespace
 
 NODE_PORTS = "node-ports"
 """The gap part for NodePorts that could not be created."""
@@ -73,7 +73,8 @@ class PolicyPod:
         net_raw: grant CAP_NET_RAW, to spoof source addresses.
         labels: custom labels, such as for probing a witness flow; only used without a role.
         unrestricted: it is one of the run's regular probe pods.
-        scan_only: it exists only to scan the database pods of its node.
+        scan_only: it is an endpoint only to scan the database pods of its node.
+        relabelled: its database labels are removed and added again, after all other probes.
     """
 
     pod: ProbePod
@@ -86,6 +87,7 @@ class PolicyPod:
     labels: tuple[tuple[str, str], ...] = ()
     unrestricted: bool = False
     scan_only: bool = False
+    relabelled: bool = False
 
     @property
     def gap_parts(self) -> tuple[str, ...]:
@@ -99,18 +101,16 @@ class PolicyPod:
 
 
 @dataclass(frozen=True)
-class PolicyPodSet:
-    """The running test pods.
+class RegionNeeds:
+    """What the existing pods of a region leave to test pods.
 
     Attributes:
-        test_pods: the pods of the test matrix by region, followed by the regular probe pods and client pods.
-        to_relabel: one pod per region that gets the database labels, and is then recreated for the test matrix.
-        gaps: pods, listeners and NodePorts that could not be set up.
+        roles: those that no existing pod represents. For the database, no real pod can send.
+        scan_nodes: the nodes with a database pod that no probe pod can scan.
     """
 
-    test_pods: tuple[PolicyPod, ...]
-    to_relabel: tuple[PolicyPod, ...] = ()
-    gaps: tuple[Gap, ...] = ()
+    roles: Collection[str]
+    scan_nodes: Collection[str] = ()
 
 
 def may_spoof(fleet: Fleet) -> bool:
@@ -138,31 +138,23 @@ def unprivileged_ports(policy: PolicyPlan) -> tuple[int, ...]:
 
 
 @contextmanager
-def deployed_test_pods(clusters: Clusters, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
-    """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
-
-    Each region uses two nodes, each with a probe pod. One has a pod without a role and the pod to relabel. Without
-    real pods to send from, the other has a database test pod. The second has a pod of every other role that names no
-    namespace. For a full port scan, every other node of a database pod gets a pod without a role.
+def deployed_test_pods(
+    clusters: Clusters, probe_set: ProbeSet, needs: Mapping[str, RegionNeeds]
+) -> Iterator[tuple[tuple[PolicyPod, ...], tuple[Gap, ...]]]:
+    """Run the test pods that the regions need. Yield (running pods, a gap for each pod that did not start).
 
     Raises:
         ProbeError: no test pod started.
     """
-    policy = clusters.fleet.plan.policy
-    assert policy is not None
-    scans = SweepWidth(clusters.port_scan_width).scans_all_ingress
-    gaps: list[Gap] = []
-    database_nodes = clusters.observe_regions(partial(_database_nodes, policy), gaps, "pods to scan", (INGRESS_SCANS,))
-    planned: list[PolicyPod] = []
-    for region in clusters.regions:
-        if pick_nodes(probe_set, region):
-            planned += _matrix_pods(clusters.fleet, probe_set, region, database_nodes.get(region, ()), scans=scans)
-    extras = _pods_to_relabel(clusters.fleet, planned)
+    fleet = clusters.fleet
+    planned = [pod for region, needed in needs.items() for pod in plan_test_pods(fleet, probe_set, region, needed)]
     try:
-        pod_set = _start_all(clusters, policy, probe_set, planned, extras)
-        yield replace(pod_set, gaps=(*pod_set.gaps, *gaps)) if scans else pod_set
+        running, gaps = start_test_pods(clusters, probe_set, planned, ports_to_probe(intent_of(fleet.plan)))
+        if not running:
+            raise ProbeError(gaps[0].error if gaps else "no probe pod is running, so no test pod was created")
+        yield running, gaps
     finally:
-        delete_test_pods(clusters, [test_pod.pod for test_pod in (*planned, *extras)])
+        delete_test_pods(clusters, [test_pod.pod for test_pod in planned])
 
 
 def delete_test_pods(clusters: Clusters, pods: Sequence[ProbePod]) -> None:
@@ -179,12 +171,6 @@ def define_test_pod(fleet: Fleet, region: str, node: str, role: str, *, kind: Pe
     suffix = re.sub(r"[^a-z0-9]+", "-", (role or "no-role").lower())[:12].strip("-")
     name = deploy.pod_name(secrets.token_hex(3), node, suffix)
     return PolicyPod(ProbePod(region, node, look_alike_namespace(fleet, None), name, on_host=False), kind, role)
-
-
-def define_replacement(fleet: Fleet, pod: ProbePod) -> PolicyPod:
-    """Define the database test pod that replaces a relabelled pod, and is the target of the NodePort probes."""
-    test_pod = define_test_pod(fleet, pod.region, pod.node, DATABASE)
-    return _with_node_ports(fleet, test_pod, _exposed_ports(intent_of(fleet.plan)))
 
 
 def start_test_pods(
@@ -251,40 +237,39 @@ def pick_nodes(probe_set: ProbeSet, region: str) -> list[str]:
 def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[KubeObject]:
     """Build the test pods of every role, without creating them."""
     regions = dict.fromkeys(pod.region for pod in probe_set.on_pods())
-    planned = [each for region in regions for each in _matrix_pods(fleet, probe_set, region, (), scans=False)]
+    needs = RegionNeeds(roles_with_test_pods(policy))
+    planned = [each for region in regions for each in plan_test_pods(fleet, probe_set, region, needs)]
     return [_manifest(fleet, policy, test_pod, probe_set.run, probe_set.expires) for test_pod in planned]
 
 
-def _matrix_pods(
-    fleet: Fleet, probe_set: ProbeSet, region: str, database_nodes: Collection[str], *, scans: bool
-) -> Iterator[PolicyPod]:
-    """Define the pods of a region that has probe pods. The one without a role also scans the database on its node."""
-    policy, nodes = intent_of(fleet.plan), pick_nodes(probe_set, region)
-    to_scan = {pod.node for pod in probe_set.on_pods() if scans and pod.region == region and pod.node in database_nodes}
-    no_role_node, other_node = sorted(nodes, key=lambda node: node not in to_scan)
-    if not any(probe_set.entering(region, node) for node in database_nodes):
-        yield define_test_pod(fleet, region, other_node, DATABASE)
-    no_role = define_test_pod(fleet, region, no_role_node, "", kind=PeerKind.NO_ROLE)
-    yield _with_node_ports(fleet, replace(no_role, net_raw=may_spoof(fleet)), (undeclared_port(policy),))
-    for role in policy.roles:
-        if role.name not in (DATABASE, CLIENT) and not role.namespaces:
-            yield define_test_pod(fleet, region, nodes[1], role.name)
-    for node in sorted(to_scan - {no_role_node}):
-        yield replace(define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE), scan_only=True)
+def roles_with_test_pods(policy: PolicyPlan) -> list[str]:
+    """Return the roles that a test pod can have. Probe pods are the clients."""
+    others = (role.name for role in policy.roles if role.name not in (DATABASE, CLIENT) and not role.namespaces)
+    return [DATABASE, *others]
 
 
-def _pods_to_relabel(fleet: Fleet, planned: Sequence[PolicyPod]) -> list[PolicyPod]:
-    """Define one next to each region's pod without a role, which probes the NodePort of its replacement.
+def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: RegionNeeds) -> list[PolicyPod]:
+    """Define the test pods of a region, on two nodes that have probe pods; none if there is no such node.
 
-    A firewall may close the NodePorts of other nodes, and it is the target's own node that policy always admits.
+    The pod without a role shares its node with the database test pod whose NodePort it probes. A firewall may close the
+    NodePorts of other nodes, and it is the target's own node that policy always admits.
     """
-    sources = (each.pod for each in planned if each.kind is PeerKind.NO_ROLE and not each.scan_only)
-    return [define_test_pod(fleet, pod.region, pod.node, "", kind=PeerKind.NO_ROLE) for pod in sources]
-
-
-def _database_nodes(policy: PolicyPlan, cluster: Cluster) -> set[str]:
-    """Raises ApiError."""
-    return {pod["spec"]["nodeName"] for pod in running_pods(cluster.items("/api/v1/pods"), policy.role(DATABASE))}
+    policy, nodes = intent_of(fleet.plan), pick_nodes(probe_set, region)
+    if not nodes:
+        return []
+    node, other_node = sorted(nodes, key=lambda node: node not in needs.scan_nodes)
+    no_role = replace(define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE), net_raw=may_spoof(fleet))
+    database = replace(define_test_pod(fleet, region, node, DATABASE), relabelled=True)
+    scanners = (
+        replace(define_test_pod(fleet, region, each, "", kind=PeerKind.NO_ROLE), scan_only=True)
+        for each in sorted(set(needs.scan_nodes) - {node})
+    )
+    return [
+        *(define_test_pod(fleet, region, other_node, role) for role in needs.roles),
+        _with_node_ports(fleet, no_role, (undeclared_port(policy),)),
+        _with_node_ports(fleet, database, _exposed_ports(policy)),
+        *scanners,
+    ]
 
 
 def _with_node_ports(fleet: Fleet, test_pod: PolicyPod, ports: tuple[int, ...]) -> PolicyPod:
@@ -296,47 +281,6 @@ def _exposed_ports(policy: PolicyPlan) -> tuple[int, ...]:
     """Return one declared and one undeclared database port."""
     declared = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), UNDECLARED_PORT)
     return tuple(dict.fromkeys((declared, undeclared_port(policy))))
-
-
-def _start_all(
-    clusters: Clusters,
-    policy: PolicyPlan,
-    probe_set: ProbeSet,
-    planned: Sequence[PolicyPod],
-    extras: Sequence[PolicyPod],
-) -> PolicyPodSet:
-    ports = ports_to_probe(policy)
-    started, gaps = start_test_pods(clusters, probe_set, [*planned, *extras], ports)
-    extra_ids = {test_pod.pod.identity for test_pod in extras}
-    running = [test_pod for test_pod in started if test_pod.pod.identity not in extra_ids]
-    changing = [test_pod for test_pod in started if test_pod.pod.identity in extra_ids]
-    if not running:
-        raise ProbeError(gaps[0].error if gaps else "no probe pod is running, so no test pod was created")
-    is_client = set(probe_set.clients() if client_role(clusters.fleet) else ())
-    probes = {
-        (pod.region, pod.node, pod.client_only): PolicyPod(
-            pod,
-            PeerKind.ROLE if pod in is_client else PeerKind.NO_ROLE,
-            CLIENT if pod in is_client else "",
-            unrestricted=not pod.client_only,
-        )
-        for region in clusters.regions
-        for node in pick_nodes(probe_set, region)
-        for pod in probe_set.pods
-        if (pod.region, pod.node, pod.on_host) == (region, node, False)
-    }
-    missing = list(gaps)
-    clients = []
-    for test_pod, listeners in clusters.each(
-        probes.values(),
-        lambda test_pod: test_pod.pod.region,
-        lambda cluster, test_pod: _listen(cluster, test_pod.pod, unprivileged_ports(policy)),
-    ):
-        if isinstance(listeners, ProbeError):
-            missing.append(Gap.of(test_pod.pod.region, f"listeners of {test_pod.pod.name}", listeners))
-        else:
-            clients.append(replace(test_pod, listeners=listeners))
-    return PolicyPodSet((*running, *clients), to_relabel=tuple(changing), gaps=tuple(missing))
 
 
 def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tuple[NodePorts, ApiError | None]:
@@ -367,11 +311,12 @@ def listen_in_new_pod(
     cluster: Cluster, pod: ProbePod, *, ports: Sequence[int]
 ) -> tuple[ProbePod, tuple[tuple[str, int], ...]]:
     """Start the listeners of a new pod and use one of them for its loopback self-check."""
-    listeners = _listen(cluster, pod, ports)
+    listeners = start_listeners(cluster, pod, ports)
     return replace(pod, tcp_port=next(port for protocol, port in listeners if protocol == "TCP")), listeners
 
 
-def _listen(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
+def start_listeners(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
+    """Listen on TCP, UDP and SCTP ports, and return those that were bound. Raises ProbeError."""
     by_protocol = dict.fromkeys(("tcp", "udp", "sctp"), ports)
     return start_port_listeners(cluster, pod, LISTENER_SUFFIX, by_protocol, ttl=POD_TTL)
 

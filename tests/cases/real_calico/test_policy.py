@@ -103,7 +103,7 @@ def probed():
         "trials",
         lambda trial: trial.port == world.ETCD or (trial.port == 53 and is_cross_region(trial)),
     )
-    recreated = world.passed(world.role(WEST), world.role(EAST), world.SQL, mode=world.ProbeMode.AFTER_RESTART)
+    recreated = world.passed(world.role(WEST), world.role(EAST), world.SQL, mode=world.ProbeMode.NEW_POD)
     return replace(results, trials=(*results.trials, recreated))
 
 

@@ -131,7 +131,7 @@ OWN_WRITES = {
     "probes/observers/new_services.py": {"_create_service"},
     "probes/observers/policy/kinds.py": {"_dry_run"},
     "probes/observers/policy/pods.py": {"delete_test_pods", "open_node_ports", "_create"},
-    "probes/observers/policy/propagation.py": {"_relabel_and_delete", "_probe_relabelled"},
+    "probes/observers/policy/propagation.py": {"_set_labels"},
     "probes/observers/policy/removal.py": {"isolated"},
     "probes/preflight.py": {"_identify", "_allowed"},
     "probes/runtime/agent_client.py": {"run_agent"},

@@ -12,7 +12,7 @@ from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, Po
 from meshproof.model.plan import DATABASE, ExternalFlow, Plan, PolicyPlan
 from meshproof.model.subjects import NodeRef, PodRef, RegionRef, Subject
 
-PROPAGATION_MODES = frozenset({ProbeMode.LABELLED_LATER, ProbeMode.ESTABLISHED, ProbeMode.AFTER_RESTART})
+PROPAGATION_MODES = frozenset({ProbeMode.LABELLED_LATER, ProbeMode.ESTABLISHED, ProbeMode.NEW_POD})
 """Probe modes that test policy propagation (NET-POL-015)."""
 
 _ALWAYS_RESPONDING = frozenset({"TCP", "ICMP"})

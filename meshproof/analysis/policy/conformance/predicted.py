@@ -243,6 +243,15 @@ class PolicyPredictor:
         decision = self.decide(flow)
         return decision is not None and not decision.allowed
 
+    def allows_all_egress(self, source: int, target: int) -> bool:
+        """Return whether a participant is certain to be allowed to send to every TCP port of another."""
+        ends = self._participants[source], self._participants[target]
+        for _, port in self.port_classes:
+            decision = self._predict(ObservedFlow(*ends, FlowTrial(source, target, "TCP", port, ProbeOutcome.DROPPED)))
+            if decision is None or not decision.egress.allowed:
+                return False
+        return True
+
     def denial_at_probe(self, flow: ObservedFlow) -> DirectionDecision | None:
         """Return the denial of a blocked flow at one of the run's own pods that does not stand for the database."""
         decision = self.decide(flow) if flow.result is FlowResult.BLOCKED else None

@@ -54,12 +54,12 @@ class Scan:
         return (f"{len(sweep.ports)} of " if sweep.ports else "") + f"{sweep.protocol} {sweep.first}-{sweep.last}"
 
 
-def scans_from(enforcement: Enforcement, *, role: str) -> list[Scan]:
-    """Return the scans from the pods of a role; for "", from those without one."""
+def scans_from(enforcement: Enforcement, *, database: bool) -> list[Scan]:
+    """Return the scans from database pods, or those from all other pods."""
     scans = []
     for sweep in enforcement.sweeps:
         source, target = enforcement.participants[sweep.source], enforcement.participants[sweep.target]
-        if role_of(source) == role:
+        if (role_of(source) == DATABASE) is database:
             scans.append(Scan(sweep, source, target, sweep.target in behind_resetting_filter(enforcement)))
     return scans
 

@@ -157,7 +157,8 @@ def enforcement(mesh, router, *extra_rules):
         *(f"ip6 {end} {{ {database} }} drop" for end in ("saddr", "daddr")),
     )
     endpoints = (to_flow_endpoint(PolicyPod(pod, each.kind, each.role, each.listening)) for pod, each in PODS.items())
-    return merge_families(world.enforcement(), probe_ipv6(mesh, FlowMatrix(PLAN.policy, False, tuple(endpoints))))
+    matrix = FlowMatrix(PLAN.policy, False, tuple(endpoints))
+    return merge_families(world.enforcement(), probe_ipv6(mesh, matrix, POLICIES))
 
 
 def policy_for_both_families(region):

@@ -124,7 +124,7 @@ def _trials():
         yield blocked(no_role(source), role(source, CLIENT), PROBE_PORT, "UDP", received=False, mode=ProbeMode.SPOOFED)
         yield blocked(no_role(source), role(source), SQL, mode=ProbeMode.FRAGMENTED)
         yield blocked(no_role(source), role(source), OTHER_PORT, mode=ProbeMode.NODE_PORT)
-        for mode in (ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART):
+        for mode in (ProbeMode.LABELLED_LATER, ProbeMode.NEW_POD):
             if mode is ProbeMode.LABELLED_LATER:
                 yield passed(no_role(source), role(source), SQL, mode=mode, before_labelling=True)
             yield passed(role(source), role(source, index=1), SQL, mode=mode, detail="after the label")

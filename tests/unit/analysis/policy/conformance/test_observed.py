@@ -78,9 +78,9 @@ UNDECLARED = {
     "fragments": (test_undeclared_ingress_is_denied, (no_role(EAST), role(EAST), SQL, None, ProbeMode.FRAGMENTED)),
     "egress to no-role pod": (test_undeclared_egress_is_denied, (role(EAST), no_role(WEST), OTHER_PORT)),
     "egress to external host": (test_undeclared_egress_is_denied, (role(EAST), find("", PeerKind.OUTSIDE))),
-    "recreated pod": (
+    "new pod": (
         test_policy_applies_to_changed_pods,
-        (no_role(EAST), role(EAST), SQL, None, ProbeMode.AFTER_RESTART),
+        (no_role(EAST), role(EAST), SQL, None, ProbeMode.NEW_POD),
     ),
 }
 DECLARED = {
@@ -92,9 +92,9 @@ DECLARED = {
     "DNS over TCP": (test_database_pods_reach_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "TCP")),
     "a client": (test_declared_clients_reach_sql, (role(EAST, CLIENT), role(EAST), SQL)),
     "baseline": (test_pods_without_a_role_connect, (no_role(EAST), no_role(WEST), SQL)),
-    "recreated pod": (
+    "new pod": (
         test_policy_applies_to_changed_pods,
-        (role(EAST), role(EAST, index=1), SQL, None, ProbeMode.AFTER_RESTART),
+        (role(EAST), role(EAST, index=1), SQL, None, ProbeMode.NEW_POD),
     ),
 }
 
@@ -341,7 +341,7 @@ def test_established_connections_only_warn():
     assert any("stayed open" in warning for warning in verdict.warnings)
 
 
-@pytest.mark.parametrize("mode", [ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART])
+@pytest.mark.parametrize("mode", [ProbeMode.LABELLED_LATER, ProbeMode.NEW_POD])
 def test_propagation_is_required_in_every_region(mode):
     facts = without(
         enforcement(), "trials", lambda trial: trial.mode is mode and PARTICIPANTS[trial.target].region == MIDDLE
@@ -360,6 +360,21 @@ def test_relabelling_needs_prior_control():
         received=False,
     )
     assert run_judge(test_policy_applies_to_changed_pods, facts).outcome is Outcome.INCONCLUSIVE
+
+
+@pytest.mark.parametrize(("control", "outcome"), [(True, Outcome.VIOLATED), (False, Outcome.INCONCLUSIVE)])
+def test_policy_must_end_with_the_labels(control, outcome):
+    facts = change(
+        enforcement(),
+        "trials",
+        lambda trial: trial.before_labelling and PARTICIPANTS[trial.target].region == MIDDLE,
+        outcome=ProbeOutcome.DROPPED,
+        received=False,
+        control=control,
+    )
+    verdict = run_judge(test_policy_applies_to_changed_pods, facts)
+    assert verdict.outcome is outcome
+    assert [MIDDLE in finding.subject for finding in verdict.findings] == [True]
 
 
 def namespaced(kind, *namespaces):

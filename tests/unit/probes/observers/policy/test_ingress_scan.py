@@ -42,7 +42,7 @@ def scan(monkeypatch):
         monkeypatch.setattr(ingress_scan, "await_flows", Mock())
         monkeypatch.setattr(ingress_scan, "probe_flows", probe_flows)
         clusters = Mock(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
-        return ingress_scan.scan_ingress(clusters, MATRIX, width).sweeps
+        return ingress_scan.scan_ingress(clusters, MATRIX, width, ingress_scan.no_role_sources(MATRIX)).sweeps
 
     return run
 

@@ -264,19 +264,21 @@ def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkey
     plan = mesh.fleet.plan
     budgets = replace(plan.budgets, pod_ready=timedelta(minutes=1))
     mesh.fleet = replace(mesh.fleet, plan=replace(plan, budgets=budgets))
-    outcomes, unused_at_scan = [ProbeOutcome.PROHIBITED, ProbeOutcome.DROPPED, ProbeOutcome.OPEN] * 2, []
+    outcomes, unused_at_scan = [ProbeOutcome.PROHIBITED, ProbeOutcome.DROPPED, ProbeOutcome.OPEN], []
 
     def quick_probe(_mesh, _endpoints, declared, **_options):
+        if not declared:
+            return TrialBatch(())
         assert {flow.port for flow in declared} == {26257}
         return TrialBatch((FlowTrial(0, 1, "TCP", 26257, outcomes.pop(0)),))
 
     monkeypatch.setattr(flows, "quick_probe", quick_probe)
     monkeypatch.setattr(enforcement, "sweep_ports", lambda *_: unused_at_scan.append(len(outcomes)) or SweepResults(()))
     observe_enforcement(mesh, probe_set)
-    assert unused_at_scan == [0]  # the first pods, and then the recreated ones
+    assert unused_at_scan == [0]
 
 
-def test_recreated_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh):
+def test_new_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh):
     mesh, probe_set = loopback_mesh
 
     def refuse(_path, _changes):
@@ -290,8 +292,20 @@ def test_recreated_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback
 
     assert [gap.region for gap in facts.gaps_naming("changes")] == ["us-east-1"]
     assert [each.region for each in targets(ProbeMode.LABELLED_LATER)] == ["us-east-2"]
-    assert {each.region for each in targets(ProbeMode.AFTER_RESTART) & targets(ProbeMode.DIRECT)} == set(mesh.regions)
-    assert not targets(ProbeMode.LABELLED_LATER) & targets(ProbeMode.DIRECT)
+    assert {each.region for each in targets(ProbeMode.NEW_POD) & targets(ProbeMode.DIRECT)} == set(mesh.regions)
+
+
+def test_labels_are_removed_and_restored_after_all_other_probes(loopback_mesh, monkeypatch):
+    mesh, probe_set = loopback_mesh
+    steps = []
+    mesh.cluster("us-east-1").patch = lambda _path, changes: steps.append(changes["metadata"]["labels"])
+    monkeypatch.setattr(enforcement, "probe_witnesses", lambda *_: steps.append("the last other probe") or ())
+    facts = observe_enforcement(mesh, probe_set)
+    labels = {"app": "cockroachdb", "geography": "us-east-1"}
+    assert steps == ["the last other probe", dict.fromkeys(labels), labels]
+    assert {(trial.outcome, trial.control) for trial in facts.trials if trial.before_labelling} == {
+        (ProbeOutcome.OPEN, True)
+    }
 
 
 def test_probes_all_roles_and_deletes_pods(loopback_mesh):
@@ -305,10 +319,10 @@ def test_probes_all_roles_and_deletes_pods(loopback_mesh):
     assert {trial.received for trial in to_listeners} == {True}
     assert {trial.control for trial in to_listeners} == {True, None}
     modes = {trial.mode for trial in facts.trials}
-    assert {ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART, ProbeMode.ESTABLISHED, ProbeMode.FRAGMENTED} <= modes
+    assert {ProbeMode.LABELLED_LATER, ProbeMode.NEW_POD, ProbeMode.ESTABLISHED, ProbeMode.FRAGMENTED} <= modes
     changed = {(facts.participants[trial.target].region, trial.mode) for trial in facts.trials}
     assert {
-        (region, mode) for region in mesh.regions for mode in (ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART)
+        (region, mode) for region in mesh.regions for mode in (ProbeMode.LABELLED_LATER, ProbeMode.NEW_POD)
     } <= changed
     assert all(item.healthy for item in facts.participants)
     cluster = mesh.cluster("us-east-1")

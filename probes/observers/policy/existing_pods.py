@@ -1,0 +1,112 @@
+"""Decide which policy probes the existing pods can send and receive, and which need a test pod."""
+
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.model.facts import PeerKind, Policies, ProbeOutcome
+from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import DATABASE
+from meshproof.probes.observers.policy.endpoints import as_policy_pod, to_flow_endpoint
+from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowEndpoint, FlowSpec, quick_probe
+from meshproof.probes.observers.policy.ingress_scan import probe_pod_sources
+from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
+from meshproof.probes.observers.policy.pods import RegionNeeds, roles_with_test_pods, undeclared_port
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.probe_pods import ProbeSet, first_on_each_node
+
+CLOSED_PORT = 9
+"""Discard (RFC 863). A probe pod does not listen on it."""
+
+
+@dataclass(frozen=True)
+class ExistingPods:
+    """What the existing pods can test.
+
+    Attributes:
+        matrix: their endpoints.
+        scan_sources: the index of the probe pod that scans a real database pod, by the index of the latter.
+        needs: by region, what is left to test pods.
+    """
+
+    matrix: FlowMatrix
+    scan_sources: Mapping[int, int]
+    needs: Mapping[str, RegionNeeds]
+
+
+def use_existing_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies) -> ExistingPods:
+    """Let real pods represent their roles, and probe pods scan the database, wherever they can."""
+    matrix = _with_real_pods_as_test_pods(clusters, probe_set, matrix)
+    matrix = matrix.extended(_further_probe_pods(clusters, probe_set, matrix))
+    sources = probe_pod_sources(matrix, PolicyPredictor(clusters.fleet.plan, policies, matrix.participants()))
+    scans_all = SweepWidth(clusters.port_scan_width).scans_all_ingress
+    unscanned = _database_nodes(matrix, except_for=sources) if scans_all else set()
+    unscanned &= {pod.node_key for pod in probe_set.on_pods()}
+    needs = {
+        region: RegionNeeds(
+            roles=[role for role in roles_with_test_pods(matrix.policy) if not _is_represented(matrix, role, region)],
+            scan_nodes={node for node_region, node in unscanned if node_region == region},
+        )
+        for region in clusters.regions
+    }
+    return ExistingPods(matrix, sources, needs)
+
+
+def _database_nodes(matrix: FlowMatrix, *, except_for: Container[int] = ()) -> set[NodeKey]:
+    indexes = (index for index in matrix.select(PeerKind.MEMBER, DATABASE) if index not in except_for)
+    return {(matrix.region(index), matrix.endpoints[index].participant.node) for index in indexes}
+
+
+def _is_represented(matrix: FlowMatrix, role: str, region: str) -> bool:
+    real = (matrix.endpoints[index] for index in matrix.select(PeerKind.MEMBER, role, region))
+    return any(each.pod if role == DATABASE else each.replaces_test_pod for each in real)
+
+
+def _further_probe_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[FlowEndpoint]:
+    """Yield a probe pod for each node of a database pod on which the matrix has none."""
+    nodes = _database_nodes(matrix) - {each.pod.node_key for each in matrix.endpoints if each.pod and each.unrestricted}
+    for pod in first_on_each_node(probe_set):
+        if pod.node_key in nodes:
+            endpoint = to_flow_endpoint(as_policy_pod(clusters.fleet, probe_set, pod))
+            yield replace(endpoint, listener_name="", unrestricted=False, scan_only=True)
+
+
+def _with_real_pods_as_test_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix) -> FlowMatrix:
+    """Mark one real pod per role and region that may be entered, if it behaves like a test pod.
+
+    One with a policy of its own, a proxy or a sandbox would hide or fake the results at the database's end.
+    """
+    candidates = dict(_candidates(probe_set, matrix))
+    expected = {index: dict(_expected_outcomes(matrix, index)) for index in candidates}
+    flows = [flow for outcomes in expected.values() for flow in outcomes]
+    batch = quick_probe(clusters, _replaced(matrix, candidates).endpoints, flows, timeout=TIMEOUT_S)
+    # A closed TCP port sends no ICMP error, but a filter may.
+    observed = {flow: trial.outcome for flow, trial in zip(flows, batch.trials, strict=True) if not trial.icmp}
+    usable = (index for index, outcomes in expected.items() if outcomes and outcomes.items() <= observed.items())
+    return _replaced(matrix, {index: candidates[index] for index in usable})
+
+
+def _replaced(matrix: FlowMatrix, endpoints: Mapping[int, FlowEndpoint]) -> FlowMatrix:
+    return replace(matrix, endpoints=tuple(endpoints.get(index, each) for index, each in enumerate(matrix.endpoints)))
+
+
+def _candidates(probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[tuple[int, FlowEndpoint]]:
+    """No node gets a privileged probe pod for them: they have to be on one that has it anyway."""
+    for role in roles_with_test_pods(matrix.policy):
+        enterable = {}
+        for index in matrix.select(PeerKind.MEMBER, role) if role != DATABASE else ():
+            real = matrix.endpoints[index].participant
+            if host := probe_set.entering(real.region, real.node):
+                inside = host.inside(real.name, real.address, real.ipv6_address)
+                enterable[index] = FlowEndpoint(real, inside, identity=inside.identity, replaces_test_pod=True)
+        yield from ((index, enterable[index]) for index in first_of_each_region(matrix.endpoints, enterable))
+
+
+def _expected_outcomes(matrix: FlowMatrix, pod: int) -> Iterator[tuple[FlowSpec, ProbeOutcome]]:
+    """Yield connections between a pod and the probe pods, with their outcomes if nothing is in between."""
+    probes = (index for index, each in enumerate(matrix.endpoints) if each.unrestricted)
+    for probe in first_of_each_region(matrix.endpoints, probes):
+        yield FlowSpec(pod, probe, "connect", matrix.any_tcp_port(probe)), ProbeOutcome.OPEN
+        yield FlowSpec(pod, probe, "connect", CLOSED_PORT), ProbeOutcome.REFUSED
+        yield FlowSpec(probe, pod, "connect", undeclared_port(matrix.policy)), ProbeOutcome.REFUSED
