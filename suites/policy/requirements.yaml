@@ -165,8 +165,8 @@ requirements:
       observation: >-
         Subtracts `policy.allow` from the ingress that the rules allow from non-database peers. Probes every database
         pod from pods without a role and other roles, also with IP fragments, and scans all its TCP ports from a pod
-        without a role on its node, unless `--port-scan` limits that. From the tier `node-access`, probes from other
-        nodes and through NodePorts. With `probes.capture`, tests source address spoofing.
+        on its node, unless `--port-scan` limits that. From the tier `node-access`, probes from other nodes and
+        through NodePorts. With `probes.capture`, tests source address spoofing.
       met: >-
         No rule allows undeclared ingress, and every undeclared probe is denied while its positive controls pass.
         The verdict states the coverage of the scan. Unreachable NodePorts and disabled tests produce a remark.
@@ -250,21 +250,23 @@ requirements:
     explains: [undeclared-flows-allowed, NET-POL-004]
 
   NET-POL-015:
-    title: Policy applies to new connections to a pod that is labelled later or recreated.
+    title: Policy applies to new connections to a new pod, and follows changes of its labels.
     severity: normal
     needs: [policy]
     method:
       observation: >-
-        In each region, adds the database labels to a running test pod, and later recreates it. Waits up to
-        `budgets.convergence` for the denial after relabelling and `budgets.pod_ready` for allowed traffic, then
-        connects from a database pod and from a pod without a role.
+        In each region, creates a test pod with the database labels, removes them and adds them again. Waits up to
+        `budgets.convergence` for each change and `budgets.pod_ready` for allowed traffic, then connects from a
+        database pod and from a pod without a role.
       met: >-
-        Declared connections succeed and undeclared ones are denied. The result of a connection that was established
-        before relabelling is only a remark.
-      violated: An undeclared connection succeeds, or a declared one is blocked on a working path.
+        With the labels, declared connections succeed and undeclared ones are denied. Without them, the pod is as
+        reachable as a pod without a role. The result of a connection that was established in between is only a remark.
+      violated: >-
+        An undeclared connection succeeds, a declared one is blocked on a working path, or the denial outlasts the
+        labels.
       inconclusive: >-
-        A test could not run, a positive control failed, the pod was unreachable before relabelling, or policy treats
-        the test pods differently from the database pods.
+        A test could not run, a positive control failed, or policy treats the test pods differently from the database
+        pods.
     remedy: Check in the log of the node's CNI agent that it receives pod and label updates.
     layer: policy
     affects_service: false

@@ -166,7 +166,7 @@ def _one_pod_faults(lab: LabTopology, table: str) -> Iterator[Fault]:
         requirement="NET-POL-011",
         steps=(OnDatabasePod(first, open_port),),
         confirm=table_has(first, table, PLANTED_RULE),
-        place=f"pods of {first.name} without a role -> {first.name}/{pod} (denied by the policy objects)",
+        place=f"client pods of {first.name} -> {first.name}/{pod} (denied by the policy objects)",
         options=("--port-scan", "ingress"),
     )
 
