@@ -154,13 +154,13 @@ class ProbeTraffic:
                 return name
         return ""
 
-    def test_pods_unusable(self) -> bool:
-        """Return whether policy treats a database test pod differently from the real pods in every region."""
+    def test_pod_differences(self) -> dict[str, str]:
+        """Return, for the regions where it does, how policy treats a database test pod differently from a real one."""
         if Capability.POLICY not in self._fleet.capabilities or not self._fleet.plan.protects_database:
-            return False
+            return {}
         participants = tuple(self._sample.policy_participants())
         predictor = PolicyPredictor(self._fleet.plan, self._policies, participants)
-        return all(predictor.difference(each) for each in participants if each.kind is PeerKind.ROLE)
+        return {each.region: difference for each in participants if (difference := predictor.difference(each))}
 
     def restricted(self, region: str) -> set[tuple[str, Direction]]:
         """Return the (namespace, direction) pairs in which the probes need the policies of `meshproof rbac`."""

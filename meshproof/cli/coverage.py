@@ -55,7 +55,7 @@ def policy_limits(fleet: Fleet, policies: Policies) -> dict[str, Verdict]:
     if intent is None:
         return {}
     limits = {}
-    unusable = ProbeTraffic(fleet, policies).test_pods_unusable()
+    unusable = len(ProbeTraffic(fleet, policies).test_pod_differences()) == len(fleet.plan.regions)
     if unusable:
         limits["NET-POL-015"] = not_tested("", "needs a policy that also selects test pods", opt_in=True)
     if Capability.WORKLOAD_PROBES in fleet.effective_capabilities:

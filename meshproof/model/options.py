@@ -73,7 +73,7 @@ OPTIONS = {
         "Inject an outage although it makes this data unavailable.", Takes.REPEATED_VALUE, "DATABASE|system|all"
     ),
     "--port-scan": Option(
-        "TCP ports to scan on database pods: none; a sample of 1,500; all 65,535 from a pod without a role (ingress); "
+        "TCP ports to scan on database pods: none; a sample of 1,500; all 65,535 from their own nodes (ingress); "
         "or all between regions too, which takes minutes.",
         choices=("none", "sample", "ingress", "all"),
         default="ingress",

@@ -259,11 +259,12 @@ requirements:
         `budgets.convergence` for each change and `budgets.pod_ready` for allowed traffic, then connects from a
         database pod and from a pod without a role.
       met: >-
-        With the labels, declared connections succeed and undeclared ones are denied. Without them, the pod is as
-        reachable as a pod without a role. The result of a connection that was established in between is only a remark.
+        With the labels, declared connections succeed and undeclared ones are denied. Without them, both sources
+        get the same result as for a pod without a role on the same node. The result of a connection that was
+        established in between is only a remark.
       violated: >-
-        An undeclared connection succeeds, a declared one is blocked on a working path, or the denial outlasts the
-        labels.
+        An undeclared connection succeeds, a declared one is blocked on a working path, or a denial or a
+        permission outlasts the labels.
       inconclusive: >-
         A test could not run, a positive control failed, or policy treats the test pods differently from the database
         pods.

@@ -37,12 +37,14 @@ from meshproof.analysis.policy.conformance.observed import (
     intent_of,
     is_intended,
     resolve_trials,
+    role_of,
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model import disruption
 from meshproof.model.facts import Enforcement, PeerKind, Policies, PolicyRemoval, ProbeMode
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts
+from meshproof.model.plan import DATABASE
 from meshproof.model.verdict import Findings
 from meshproof.storage.evidence import Evidence
 
@@ -92,18 +94,21 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
         (flow for flow in flows if not flow.trial.before_labelling), predictor
     )
     enforced = _check_flows_after_change(plan, enforcement, predictor, after)
-    unlabelled = _check_flows_without_labels(flow for flow in flows if flow.trial.before_labelling)
+    before = [flow for flow in flows if flow.trial.before_labelling]
+    unlabelled = _check_denial_ends(flow for flow in before if role_of(flow.source) != DATABASE)
+    revoked = _check_access_ends([flow for flow in before if role_of(flow.source) == DATABASE])
     return conclude(
         expected=expected,
         examined=enforced.examined,
         what="new connections to new or relabelled test pods",
         measured=format_counts(f"{flow.port_label} {flow.trial.outcome.value}" for flow in after),
-        violations=[*enforced.violations, *unlabelled.violations],
+        violations=[*enforced.violations, *unlabelled.violations, *revoked.violations],
         gaps=[
             *probe_gaps(enforcement, "participants", "trials", "changes"),
             *unrepresentative,
             *enforced.gaps,
             *unlabelled.gaps,
+            *revoked.gaps,
             *_unprobed_changes(plan, flows, skip_regions=set(unused)),
         ],
         warnings=(
@@ -145,14 +150,30 @@ def _check_flows_after_change(
     return found
 
 
-def _check_flows_without_labels(flows: Iterable[ObservedFlow]) -> Findings:
+def _check_denial_ends(flows: Iterable[ObservedFlow]) -> Findings:
     """Check that a pod without the database labels is as reachable as the pod without a role next to it."""
     failed = [flow for flow in flows if flow.result is not FlowResult.PASSED]
     still_denied = group_by_peers(flow for flow in failed if not flow.uncertainty)
     undecided = group_by_peers(flow for flow in failed if flow.uncertainty)
     found = Findings()
     found.violations += map(_still_denied_finding, still_denied.values())
-    found.gaps += map(_failed_control_finding, undecided.values())
+    found.gaps += map(_unreachable_finding, undecided.values())
+    return found
+
+
+def _check_access_ends(flows: Sequence[ObservedFlow]) -> Findings:
+    """Check that database pods lose access to a pod without the labels, if they have none to the pod next to it."""
+    neighbours = {(flow.source, flow.target.region): flow for flow in flows if flow.target.kind is PeerKind.NO_ROLE}
+    found = Findings()
+    for flow in flows:
+        neighbour = neighbours.get((flow.source, flow.target.region), flow)
+        if neighbour is flow or neighbour.result is FlowResult.PASSED:
+            continue
+        decisive = neighbour if flow.result is FlowResult.PASSED else flow
+        if decisive.uncertainty:
+            found.gaps.append(inconclusive_finding([decisive]))
+        elif flow.result is FlowResult.PASSED:
+            found.violations.append(_still_allowed_finding(flow))
     return found
 
 
@@ -181,9 +202,18 @@ def _still_denied_finding(group: list[ObservedFlow]) -> Finding:
     )
 
 
-def _failed_control_finding(group: list[ObservedFlow]) -> Finding:
-    expected = f"{format_flows(group)} to be allowed before the pod is labelled (control)"
-    return Finding(flow_subject(group[0]), expected, f"{format_flows(group)} did not pass before the pod was labelled")
+def _still_allowed_finding(flow: ObservedFlow) -> Finding:
+    return Finding(
+        subject=flow_subject(flow),
+        expected=f"{flow.port_label} to be denied while the pod lacks the database labels",
+        observed="open, although it is denied to a pod without a role on the same node",
+        cause="the removal of the labels has not reached the source's node or cluster",
+    )
+
+
+def _unreachable_finding(group: list[ObservedFlow]) -> Finding:
+    expected = f"{format_flows(group)} to be allowed while the pod lacks the database labels"
+    return Finding(flow_subject(group[0]), expected, f"did not pass, but {group[0].uncertainty}")
 
 
 def _established_warnings(enforcement: Enforcement) -> Iterator[str]:

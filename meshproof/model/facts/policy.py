@@ -287,7 +287,7 @@ class FlowTrial:
         port: the destination port; 0 for ICMP.
         received: whether the target's listener recorded it; None if there is no listener or it could not be queried.
         control: whether the positive controls passed before and after; None if there are none.
-        before_labelling: with the mode `LABELLED_LATER`, whether the target did not have its labels yet.
+        before_labelling: with the mode `LABELLED_LATER`, whether it was sent while the relabelled pod had no role.
         rtt: in seconds, if the target answered.
         icmp: the ICMP error that ended it, if any.
     """
@@ -312,12 +312,12 @@ class SweepWidth(str, Enum):
     NONE = "none"
     SAMPLE = "sample"
     INGRESS = "ingress"
-    """All from a pod without a role, and a sample between database pods."""
+    """All to each database pod, and a sample between database pods."""
     ALL = "all"
 
     @property
     def scans_all_ingress(self) -> bool:
-        """Whether a pod without a role scans all ports."""
+        """Whether all ports of each database pod are scanned."""
         return self in (SweepWidth.INGRESS, SweepWidth.ALL)
 
 

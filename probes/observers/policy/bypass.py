@@ -9,8 +9,9 @@ probe pod, which excludes policy as the cause of a drop. Packets with the real s
 
 import secrets
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -61,11 +62,12 @@ def probe_node_ports(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
     """Probe through each reachable NodePort, and record a gap for the others."""
     bypasses = list(_bypasses(matrix))
     controls = list(dict.fromkeys(bypass.control for bypass in bypasses))
-    precheck = quick_probe(clusters, matrix.endpoints, controls, timeout=TIMEOUT_S)
+    precheck = _await_services(clusters, partial(quick_probe, clusters, matrix.endpoints, controls, timeout=TIMEOUT_S))
     results = dict(zip(controls, precheck.trials, strict=True))
     reachable = {control for control, trial in results.items() if trial.outcome is ProbeOutcome.OPEN}
     flows = [bypass.flow for bypass in bypasses if bypass.control in reachable]
-    batch = _probe_new_services(clusters, matrix, flows) if flows else TrialBatch(())
+    probe = partial(probe_flows, clusters, matrix.endpoints, flows)
+    batch = _await_services(clusters, probe, or_open=True) if flows else TrialBatch(())
     gaps = dict.fromkeys(
         _skipped_gap(bypass, results[bypass.control], precheck.unhealthy)
         for bypass in bypasses
@@ -74,18 +76,18 @@ def probe_node_ports(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
     return TrialBatch(batch.trials, batch.unhealthy, (*batch.gaps, *gaps))
 
 
-def _probe_new_services(clusters: Clusters, matrix: FlowMatrix, flows: Sequence[FlowSpec]) -> TrialBatch:
-    """Probe until no flow is refused, or one passes. Some policy engines refuse too, so a timeout is not an error.
+def _await_services(clusters: Clusters, probe: Callable[[], TrialBatch], *, or_open: bool = False) -> TrialBatch:
+    """Probe until no flow is refused or, with `or_open`, one passes.
 
-    The targets' Services are newer than those of the controls, and a node refuses a NodePort until it has its rules.
+    A node refuses the NodePort of a new Service until it has its rules. Some filters refuse too, so a timeout is not
+    an error.
     """
 
     def is_final(batch: TrialBatch) -> bool:
         outcomes = {trial.outcome for trial in batch.trials}
-        return ProbeOutcome.OPEN in outcomes or ProbeOutcome.REFUSED not in outcomes
+        return ProbeOutcome.REFUSED not in outcomes or (or_open and ProbeOutcome.OPEN in outcomes)
 
-    budget = clusters.fleet.plan.budgets.convergence
-    return poll(lambda: probe_flows(clusters, matrix.endpoints, flows), until=is_final, within=budget)
+    return poll(probe, until=is_final, within=clusters.fleet.plan.budgets.convergence)
 
 
 def _skipped_gap(bypass: _Bypass, control: FlowTrial, unhealthy: frozenset[int]) -> Gap:

@@ -4,7 +4,7 @@ Every flow that must be denied has positive controls: an allowed flow between th
 an unrestricted pod near each end. With dual stack, the matrix and the port scans are repeated over IPv6.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
@@ -30,6 +30,7 @@ from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods
 from meshproof.probes.observers.policy.port_scan import SweepResults, sweep_ports
 from meshproof.probes.observers.policy.propagation import new_pod_flows, probe_relabelling
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
+from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -61,13 +62,15 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     found = discover_endpoints(clusters, probe_set)
     matrix = FlowMatrix(policy, plan.services_routed, found.endpoints)
     existing = use_existing_pods(clusters, probe_set, matrix, policies)
+    differences = ProbeTraffic(clusters.fleet, policies).test_pod_differences()
+    needs = {region: replace(each, database=region not in differences) for region, each in existing.needs.items()}
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
         # This scan takes longest, so it neither waits for the test pods nor keeps them running.
         scan_job = pool.submit(scan_ingress, clusters, existing.matrix, _width(clusters), existing.scan_sources)
-        with deployed_test_pods(clusters, probe_set, existing.needs) as (test_pods, unstarted):
+        with deployed_test_pods(clusters, probe_set, needs) as (test_pods, unstarted):
             facts = _probe_with_test_pods(clusters, probe_set, existing, test_pods, policies)
         facts = _with_scans(facts, scan_job.result())
-    gaps = (*unstarted, *found.gaps, *facts.gaps, *_untested(clusters, facts))
+    gaps = (*unstarted, *_unused_gaps(differences.items()), *found.gaps, *facts.gaps, *_untested(clusters, facts))
     return replace(facts, gaps=gaps, ipv6=found.ipv6)
 
 
@@ -87,10 +90,7 @@ def _probe_with_test_pods(
         witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
         relabelling = probe_relabelling(clusters, matrix)
         facts = _with_scans(facts, scan_job.result())
-    unused_gaps = dict.fromkeys(
-        Gap(each.participant.region, "database test pods", reason, (TEST_PODS_UNUSED,))
-        for each, reason in unused.items()
-    )
+    unused_gaps = _unused_gaps((each.participant.region, reason) for each, reason in unused.items())
     ipv4 = Enforcement(
         participants=(*facts.participants, *(each.participant for each in unused)),
         trials=(*facts.trials, *relabelling.trials),
@@ -99,6 +99,11 @@ def _probe_with_test_pods(
         witnesses=witnesses,
     )
     return merge_families(ipv4, ipv6)
+
+
+def _unused_gaps(reasons: Iterable[tuple[str, str]]) -> list[Gap]:
+    """Return a gap for each distinct (region, reason)."""
+    return [Gap(region, "database test pods", reason, (TEST_PODS_UNUSED,)) for region, reason in dict.fromkeys(reasons)]
 
 
 def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix) -> Enforcement:
@@ -179,7 +184,7 @@ def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies) -> Enfo
         direct = probe_flows(clusters, endpoints, matrix.flows())
         scans = sweep_ports(clusters, matrix, _width(clusters))
         predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
-        sources = no_role_sources(matrix) | probe_pod_sources(matrix, predictor)
+        sources = no_role_sources(matrix) | probe_pod_sources(clusters, matrix, predictor)
         ingress = scan_ingress(clusters, matrix, _width(clusters), sources)
     gaps += (
         replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps, *ingress.gaps)

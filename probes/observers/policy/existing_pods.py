@@ -4,6 +4,7 @@ from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import PeerKind, Policies, ProbeOutcome
 from meshproof.model.facts.policy import SweepWidth
 from meshproof.model.formatting import NodeKey
@@ -37,9 +38,10 @@ class ExistingPods:
 
 def use_existing_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies) -> ExistingPods:
     """Let real pods represent their roles, and probe pods scan the database, wherever they can."""
-    matrix = _with_real_pods_as_test_pods(clusters, probe_set, matrix)
     matrix = matrix.extended(_further_probe_pods(clusters, probe_set, matrix))
-    sources = probe_pod_sources(matrix, PolicyPredictor(clusters.fleet.plan, policies, matrix.participants()))
+    predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
+    matrix = _with_real_pods_as_test_pods(clusters, probe_set, matrix, predictor)
+    sources = probe_pod_sources(clusters, matrix, predictor)
     scans_all = SweepWidth(clusters.port_scan_width).scans_all_ingress
     unscanned = _database_nodes(matrix, except_for=sources) if scans_all else set()
     unscanned &= {pod.node_key for pod in probe_set.on_pods()}
@@ -72,12 +74,14 @@ def _further_probe_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMat
             yield replace(endpoint, listener_name="", unrestricted=False, scan_only=True)
 
 
-def _with_real_pods_as_test_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix) -> FlowMatrix:
+def _with_real_pods_as_test_pods(
+    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, predictor: PolicyPredictor
+) -> FlowMatrix:
     """Mark one real pod per role and region that may be entered, if it behaves like a test pod.
 
     One with a policy of its own, a proxy or a sandbox would hide or fake the results at the database's end.
     """
-    candidates = dict(_candidates(probe_set, matrix))
+    candidates = {index: pod for index, pod in _candidates(probe_set, matrix) if _is_open(matrix, predictor, index)}
     expected = {index: dict(_expected_outcomes(matrix, index)) for index in candidates}
     flows = [flow for outcomes in expected.values() for flow in outcomes]
     batch = quick_probe(clusters, _replaced(matrix, candidates).endpoints, flows, timeout=TIMEOUT_S)
@@ -101,6 +105,15 @@ def _candidates(probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[tuple[int, 
                 inside = host.inside(real.name, real.address, real.ipv6_address)
                 enterable[index] = FlowEndpoint(real, inside, identity=inside.identity, replaces_test_pod=True)
         yield from ((index, enterable[index]) for index in first_of_each_region(matrix.endpoints, enterable))
+
+
+def _is_open(matrix: FlowMatrix, predictor: PolicyPredictor, pod: int) -> bool:
+    """Return whether a pod's own policies allow all TCP traffic to and from the database pods."""
+    return all(
+        predictor.allows_all_ports(pod, database, Direction.EGRESS)
+        and predictor.allows_all_ports(database, pod, Direction.INGRESS)
+        for database in first_of_each_region(matrix.endpoints, matrix.select(PeerKind.MEMBER, DATABASE))
+    )
 
 
 def _expected_outcomes(matrix: FlowMatrix, pod: int) -> Iterator[tuple[FlowSpec, ProbeOutcome]]:

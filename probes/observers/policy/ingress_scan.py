@@ -4,19 +4,21 @@ A full scan is sent only from the target's own node. There, netfilter drops a de
 conntrack entry. Any other node would keep 65,535 entries for two minutes: half of kube-proxy's smallest table.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
 
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.model import Direction
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import Gap, PeerKind, PortSweep
+from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
 from meshproof.model.facts.policy import INGRESS_SCANS, SweepWidth
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE
-from meshproof.probes.observers.policy.flows import FlowSpec, await_flows, control_passed, probe_flows
+from meshproof.probes.observers.policy.flows import FlowSpec, await_flows, control_passed, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.pods import undeclared_port
 from meshproof.probes.observers.policy.port_scan import (
     MAX_PORT,
     RATE,
@@ -72,18 +74,35 @@ def scan_ingress(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth, sour
     return SweepResults(tuple(sweeps), tuple(gaps))
 
 
-def probe_pod_sources(matrix: FlowMatrix, predictor: PolicyPredictor) -> dict[int, int]:
+def probe_pod_sources(clusters: Clusters, matrix: FlowMatrix, predictor: PolicyPredictor) -> dict[int, int]:
     """Map real database pods to the probe pod on their node, if it has controls and may send to all their ports.
 
     A probe pod may be a client. Its scan then also finds the ports that are open only to clients.
     """
     probes = [index for index, each in enumerate(matrix.endpoints) if each.unrestricted or each.scan_only]
-    return {
+    sources = {
         target: source
         for target, source in product(matrix.select(PeerKind.MEMBER, DATABASE), probes)
-        if matrix.share_node(source, target)
-        if matrix.controls(source, target) and predictor.allows_all_egress(source, target)
+        if matrix.share_node(source, target) and matrix.controls(source, target)
+        if predictor.allows_all_ports(source, target, Direction.EGRESS)
     }
+    unfiltered = _sending_to_undeclared_port(clusters, matrix, set(sources.values()))
+    return {target: source for target, source in sources.items() if source in unfiltered}
+
+
+def _sending_to_undeclared_port(clusters: Clusters, matrix: FlowMatrix, sources: Iterable[int]) -> set[int]:
+    """Return the sources that reach another probe pod on an undeclared port.
+
+    A client's control uses a declared port, and a filter that the predictor does not know may allow only those.
+    """
+    probes = [index for index, each in enumerate(matrix.endpoints) if each.unrestricted]
+    flows = [
+        FlowSpec(source, peer, "tcp", undeclared_port(matrix.policy))
+        for source in sources
+        for peer in [index for index in (*matrix.probes_near(source), *probes) if index != source][:1]
+    ]
+    trials = quick_probe(clusters, matrix.endpoints, flows, timeout=TIMEOUT_S).trials
+    return {trial.source for trial in trials if trial.outcome is ProbeOutcome.OPEN}
 
 
 def no_role_sources(matrix: FlowMatrix) -> dict[int, int]:

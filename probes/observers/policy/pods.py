@@ -107,10 +107,12 @@ class RegionNeeds:
     Attributes:
         roles: those that no existing pod represents. For the database, no real pod can send.
         scan_nodes: the nodes with a database pod that no probe pod can scan.
+        database: whether pods with the database labels are of any use, because policy treats them like the real ones.
     """
 
     roles: Collection[str]
     scan_nodes: Collection[str] = ()
+    database: bool = True
 
 
 def may_spoof(fleet: Fleet) -> bool:
@@ -264,12 +266,13 @@ def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: Region
         replace(define_test_pod(fleet, region, each, "", kind=PeerKind.NO_ROLE), scan_only=True)
         for each in sorted(set(needs.scan_nodes) - {node})
     )
-    return [
+    pods = [
         *(define_test_pod(fleet, region, other_node, role) for role in needs.roles),
         _with_node_ports(fleet, no_role, (undeclared_port(policy),)),
         _with_node_ports(fleet, database, _exposed_ports(policy)),
         *scanners,
     ]
+    return pods if needs.database else [replace(each, exposed_ports=()) for each in pods if each.role != DATABASE]
 
 
 def _with_node_ports(fleet: Fleet, test_pod: PolicyPod, ports: tuple[int, ...]) -> PolicyPod:

@@ -101,14 +101,15 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
     source = case.denied[0].source
     stop, connected = threading.Event(), threading.Event()
 
-    _set_labels(cluster, pod, dict.fromkeys(labels))
+    common_labels = dict(clusters.fleet.pod_settings.labels)
+    _set_labels(cluster, pod, {key: common_labels.get(key) for key in labels})
     unlabelled = [_without_labels(matrix, flow) for flow in case.denied]
     _await(clusters, matrix, unlabelled[:1], passes=True, timeout=budgets.convergence)
     port = _start_sink(cluster, pod)
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="hold") as pool:
         holding = pool.submit(_hold, clusters, matrix.endpoints[source], pod, port, connected, stop)
         try:
-            before = probe_flows(clusters, matrix.endpoints, unlabelled)
+            before = _probe_without_labels(clusters, matrix, unlabelled, declared=case.allowed[0])
             connected.wait(CONNECT_TIMEOUT.total_seconds())
             pod_selectors(cluster, pod.namespace).refuse(labels)
             _set_labels(cluster, pod, labels)
@@ -119,7 +120,33 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
             stop.set()
         outcome, detail = holding.result()
     established = FlowTrial(source, case.target, "TCP", port, outcome, ProbeMode.ESTABLISHED, detail=detail)
-    return (*(replace(trial, before_labelling=True) for trial in before.trials), *after.trials, established)
+    return (*(replace(trial, before_labelling=True) for trial in before), *after.trials, established)
+
+
+def _probe_without_labels(
+    clusters: Clusters, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, declared: FlowSpec
+) -> tuple[FlowTrial, ...]:
+    """Probe `flows`, and wait until the source of `declared` treats its target like a pod without a role.
+
+    Only that shows that the source's cluster has seen the change: the other flows are decided on the target's node.
+    """
+    neighbours = _no_role_neighbours(matrix, declared.target)[:1]
+    compared = [
+        replace(declared, target=target, mode=ProbeMode.LABELLED_LATER, must_pass=False, controls=controls)
+        for neighbour in neighbours
+        for controls in [matrix.controls(declared.source, neighbour)]
+        for target in (declared.target, neighbour)
+    ]
+    return poll(
+        lambda: probe_flows(clusters, matrix.endpoints, [*flows, *compared]).trials,
+        until=lambda trials: len({trial.outcome is ProbeOutcome.OPEN for trial in trials[len(flows) :]}) < 2,
+        within=clusters.fleet.plan.budgets.convergence,
+        wait=POLL_WAIT,
+    )
+
+
+def _no_role_neighbours(matrix: FlowMatrix, pod: int) -> list[int]:
+    return [index for index in matrix.no_role() if matrix.share_node(index, pod)]
 
 
 def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None]) -> None:
@@ -129,11 +156,8 @@ def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None
 
 def _without_labels(matrix: FlowMatrix, denied: FlowSpec) -> FlowSpec:
     """Return the flow as one that must pass. Its control is the same flow to the pod without a role on that node."""
-    controls = tuple(
-        FlowSpec(denied.source, index, denied.kind, denied.port)
-        for index in matrix.no_role()
-        if index != denied.source and matrix.share_node(index, denied.target)
-    )
+    neighbours = (index for index in _no_role_neighbours(matrix, denied.target) if index != denied.source)
+    controls = tuple(FlowSpec(denied.source, index, denied.kind, denied.port) for index in neighbours)
     return replace(denied, mode=ProbeMode.LABELLED_LATER, must_pass=True, controls=controls)
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.analysis.policy.conformance.flows import observed_flows
 from meshproof.model.facts import PeerKind, ProbeOutcome
 from meshproof.probes import preflight
 from meshproof.probes.observers.observer import observe
@@ -30,13 +31,21 @@ def enforcement(deployed):
 
 def test_allowed_flows_pass_and_denied_flows_drop(enforcement):
     assert [gap for gap in enforcement.gaps if gap.parts not in {("sctp",), (CLOSED_NODE_PORTS,)}] == []
-    denied = [trial for trial in enforcement.trials if trial.control is not None]
+    denied = [trial for trial in enforcement.trials if trial.control is not None and not trial.before_labelling]
     assert denied
     assert [trial for trial in denied if trial.outcome is not ProbeOutcome.DROPPED] == []
     assert {trial.control for trial in denied} == {True}
     assert True not in {trial.received for trial in denied}
     allowed = [trial for trial in enforcement.trials if trial.control is None]
     assert {trial.outcome for trial in allowed} <= {ProbeOutcome.OPEN, ProbeOutcome.REFUSED}
+
+
+def test_a_pod_without_its_labels_is_treated_like_one_without_a_role(enforcement):
+    flows = (flow for flow in observed_flows(enforcement) if flow.trial.before_labelling)
+    assert {(flow.source.role, flow.trial.outcome, flow.trial.control) for flow in flows} == {
+        ("", ProbeOutcome.OPEN, True),
+        ("database", ProbeOutcome.DROPPED, True),
+    }
 
 
 def test_pods_are_healthy_and_listening(enforcement):
@@ -47,7 +56,7 @@ def test_pods_are_healthy_and_listening(enforcement):
 def test_port_scan_reaches_only_allowed_ports(enforcement):
     tcp = [scan for scan in enforcement.sweeps if scan.protocol == "TCP"]
     reached = {(enforcement.participants[scan.source].role, scan.reached, scan.control) for scan in tcp}
-    assert reached == {("database", (8080, 26257), None), ("", (), True)}
+    assert reached == {("database", (8080, 26257), None), ("client", (8080, 26257), True)}
     assert all(not scan.reached for scan in enforcement.sweeps if scan.protocol == "UDP")
 
 

@@ -29,6 +29,7 @@ from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import API_SERVER
 from meshproof.analysis.policy.model import (
     Decision,
+    Direction,
     DirectionDecision,
     Endpoint,
     EndpointKind,
@@ -243,12 +244,12 @@ class PolicyPredictor:
         decision = self.decide(flow)
         return decision is not None and not decision.allowed
 
-    def allows_all_egress(self, source: int, target: int) -> bool:
-        """Return whether a participant is certain to be allowed to send to every TCP port of another."""
+    def allows_all_ports(self, source: int, target: int, direction: Direction) -> bool:
+        """Return whether the policies of one direction are certain to allow every TCP port between two participants."""
         ends = self._participants[source], self._participants[target]
         for _, port in self.port_classes:
             decision = self._predict(ObservedFlow(*ends, FlowTrial(source, target, "TCP", port, ProbeOutcome.DROPPED)))
-            if decision is None or not decision.egress.allowed:
+            if decision is None or not (decision.egress if direction is Direction.EGRESS else decision.ingress).allowed:
                 return False
         return True
 

@@ -42,11 +42,13 @@ from tests.unit.analysis.policy.conformance.policy_world import (
     SQL,
     WEST,
     between,
+    blocked,
     change,
     enforcement,
     find,
     member,
     no_role,
+    passed,
     policies,
     policy_object,
     policy_spec,
@@ -375,6 +377,23 @@ def test_policy_must_end_with_the_labels(control, outcome):
     verdict = run_judge(test_policy_applies_to_changed_pods, facts)
     assert verdict.outcome is outcome
     assert [MIDDLE in finding.subject for finding in verdict.findings] == [True]
+
+
+@pytest.mark.parametrize(
+    ("relabelled", "neighbour", "control", "outcome"),
+    [
+        pytest.param(blocked, blocked, True, Outcome.MET, id="both denied"),
+        pytest.param(passed, passed, True, Outcome.MET, id="a rule allows the whole pod CIDR"),
+        pytest.param(passed, blocked, True, Outcome.VIOLATED, id="the other cluster missed the change"),
+        pytest.param(passed, blocked, False, Outcome.INCONCLUSIVE, id="the neighbour's denial is unproven"),
+        pytest.param(blocked, blocked, False, Outcome.INCONCLUSIVE, id="neither denial is proven"),
+    ],
+)
+def test_access_must_end_with_the_labels(relabelled, neighbour, control, outcome):
+    trials = relabelled(role(EAST), role(MIDDLE), SQL), neighbour(role(EAST), no_role(MIDDLE), SQL)
+    added = (replace(each, mode=ProbeMode.LABELLED_LATER, before_labelling=True, control=control) for each in trials)
+    facts = replace(enforcement(), trials=(*enforcement().trials, *added))
+    assert run_judge(test_policy_applies_to_changed_pods, facts).outcome is outcome
 
 
 def namespaced(kind, *namespaces):

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.model.facts import FlowTrial, IcmpMessage, Participant, PeerKind, Policies, ProbeOutcome
-from meshproof.probes.observers.policy import existing_pods
+from meshproof.probes.observers.policy import existing_pods, ingress_scan
 from meshproof.probes.observers.policy.endpoints import as_policy_pod, to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, TrialBatch
 from meshproof.probes.observers.policy.matrix import FlowMatrix
@@ -22,7 +22,7 @@ FLEET = SimpleNamespace(plan=PLAN, probe_namespace=world.PROBES)
 
 
 def unfiltered(flow):
-    return ProbeOutcome.OPEN if flow.port == SQL else ProbeOutcome.REFUSED, None
+    return ProbeOutcome.OPEN if flow.port == SQL or flow.kind == "tcp" else ProbeOutcome.REFUSED, None
 
 
 def real_pod(probe_set, name, role, node, number):
@@ -54,7 +54,8 @@ def use(monkeypatch):
                 )
             )
 
-        monkeypatch.setattr(existing_pods, "quick_probe", quick_probe)
+        for module in (existing_pods, ingress_scan):
+            monkeypatch.setattr(module, "quick_probe", quick_probe)
         clusters = SimpleNamespace(fleet=FLEET, regions=(EAST,), port_scan_width=width)
         matrix = FlowMatrix(INTENT, services_routed=False, endpoints=endpoints)
         return existing_pods.use_existing_pods(clusters, probe_set, matrix, policies or world.policies())
@@ -62,9 +63,13 @@ def use(monkeypatch):
     return run
 
 
+def with_policy(app, direction, *rules):
+    spec = {"selector": f"app == '{app}'", "types": [direction.title()], direction: list(rules)}
+    return replace(world.policies(), objects=(*world.policies().objects, world.policy_object(EAST, spec, "own")))
+
+
 def client_egress(*rules):
-    spec = {"selector": "app == 'cockroachdb-client'", "types": ["Egress"], "egress": list(rules)}
-    return replace(world.policies(), objects=(*world.policies().objects, world.policy_object(EAST, spec, "clients")))
+    return with_policy("cockroachdb-client", "egress", *rules)
 
 
 def test_each_database_pod_is_scanned_by_the_probe_pod_of_its_node(use):
@@ -96,6 +101,11 @@ def test_test_pods_scan_if_policy_may_restrict_the_probe_pods(use, policies):
     assert (existing.scan_sources, existing.needs[EAST].scan_nodes) == ({}, set(NODES))
 
 
+def test_test_pods_scan_if_an_unknown_filter_limits_the_probe_pods_to_declared_ports(use):
+    existing = use(network=lambda flow: (ProbeOutcome.OPEN if flow.port == SQL else ProbeOutcome.DROPPED, None))
+    assert (existing.scan_sources, existing.needs[EAST].scan_nodes) == ({}, set(NODES))
+
+
 def test_a_sample_needs_no_pod_on_the_same_node(use):
     assert not use(policies=client_egress(), width="sample").needs[EAST].scan_nodes
 
@@ -121,6 +131,14 @@ def test_a_real_pod_that_behaves_otherwise_is_left_alone(use, network):
     existing = use(network=network)
     assert existing.needs[EAST].roles == ["store"]
     assert existing.matrix.senders("store") == []
+
+
+@pytest.mark.parametrize(("direction", "peer"), [("ingress", "source"), ("egress", "destination")])
+def test_a_real_pod_whose_policy_restricts_only_the_database_is_left_alone(use, direction, peer):
+    deny = {"action": "Deny", peer: {"selector": "app == 'cockroachdb'"}}
+    assert use(policies=with_policy("database-store", direction, deny, {"action": "Allow"})).needs[EAST].roles == [
+        "store"
+    ]
 
 
 def test_a_real_pod_gets_the_probes_of_the_test_pod_that_it_replaces(use):

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address
+from itertools import chain, repeat
 from unittest.mock import Mock
 
 import pytest
@@ -40,6 +41,12 @@ def region_endpoints(name, octet):
         make_endpoint(name, PeerKind.NODE, "n1", f"10.{octet}.9.1"),
         make_endpoint(name, PeerKind.NODE, "n2", f"10.{octet}.9.2"),
     ]
+
+
+def mesh_with_budget():
+    mesh = Mock()
+    mesh.fleet.plan.budgets.convergence = timedelta(minutes=1)
+    return mesh
 
 
 @pytest.fixture
@@ -97,7 +104,7 @@ def test_closed_node_port_needs_healthy_source(matrix, monkeypatch, outcome, unh
         return TrialBatch(trials, frozenset(flow.source for flow in probed if unhealthy))
 
     monkeypatch.setattr("meshproof.probes.observers.policy.flows._try_once", try_once)
-    assert {gap.parts for gap in probe_node_ports(None, matrix).gaps} == {(part,)}
+    assert {gap.parts for gap in probe_node_ports(mesh_with_budget(), matrix).gaps} == {(part,)}
 
 
 @pytest.mark.parametrize(
@@ -112,8 +119,19 @@ def test_refused_node_ports_are_probed_again(matrix, monkeypatch, rounds):
     def batch(outcomes):
         return TrialBatch(tuple(FlowTrial(1, 0, "TCP", SQL, ProbeOutcome(each)) for each in outcomes))
 
-    mesh, module = Mock(), probe_node_ports.__module__
-    mesh.fleet.plan.budgets.convergence = timedelta(minutes=1)
+    mesh, module = mesh_with_budget(), probe_node_ports.__module__
     monkeypatch.setattr(f"{module}.quick_probe", lambda _mesh, _ends, controls, **_: batch(["open"] * len(controls)))
     monkeypatch.setattr(f"{module}.probe_flows", Mock(side_effect=map(batch, rounds)))
     assert probe_node_ports(mesh, matrix) == batch(rounds[-1])
+
+
+def test_a_late_service_of_the_control_hides_no_bypass(matrix, monkeypatch):
+    outcomes = chain([ProbeOutcome.REFUSED], repeat(ProbeOutcome.OPEN))
+
+    def try_once(_mesh, _endpoints, probed, **_):
+        outcome = next(outcomes)
+        return TrialBatch(tuple(FlowTrial(flow.source, flow.target, "TCP", flow.port, outcome) for flow in probed))
+
+    monkeypatch.setattr("meshproof.probes.observers.policy.flows._try_once", try_once)
+    batch = probe_node_ports(mesh_with_budget(), matrix)
+    assert ({trial.outcome for trial in batch.trials}, batch.gaps) == ({ProbeOutcome.OPEN}, ())

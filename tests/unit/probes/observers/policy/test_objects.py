@@ -9,6 +9,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
+from meshproof.analysis.policy.conformance.flows import unused_test_pods
+from meshproof.analysis.policy.conformance.observed import resolve_trials
 from meshproof.kube.errors import ApiError
 from meshproof.model.facts import FlowTrial, PeerKind, Policies, PolicyObject, PolicyService, ProbeMode, ProbeOutcome
 from meshproof.model.fleet import Capability
@@ -24,6 +26,7 @@ from meshproof.probes.observers.policy.objects import observe_policies, read_pol
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.port_scan import SweepResults
 from meshproof.probes.observers.policy.remote_endpoints import read_network_sets
+from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
@@ -291,7 +294,7 @@ def test_new_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh)
         return {facts.participants[trial.target] for trial in facts.trials if trial.mode is mode}
 
     assert [gap.region for gap in facts.gaps_naming("changes")] == ["us-east-1"]
-    assert [each.region for each in targets(ProbeMode.LABELLED_LATER)] == ["us-east-2"]
+    assert {each.region for each in targets(ProbeMode.LABELLED_LATER)} == {"us-east-2"}
     assert {each.region for each in targets(ProbeMode.NEW_POD) & targets(ProbeMode.DIRECT)} == set(mesh.regions)
 
 
@@ -306,6 +309,34 @@ def test_labels_are_removed_and_restored_after_all_other_probes(loopback_mesh, m
     assert {(trial.outcome, trial.control) for trial in facts.trials if trial.before_labelling} == {
         (ProbeOutcome.OPEN, True)
     }
+
+
+def test_labels_of_all_probe_pods_are_kept(loopback_mesh):
+    mesh, probe_set = loopback_mesh
+    mesh.fleet = replace(mesh.fleet, pod_settings=replace(mesh.fleet.pod_settings, labels=(("app", "meshproof"),)))
+    patches = []
+    mesh.cluster("us-east-1").patch = lambda _path, changes: patches.append(changes["metadata"]["labels"])
+    observe_enforcement(mesh, probe_set)
+    assert patches[0] == {"app": "meshproof", "geography": None}
+
+
+def test_a_remote_database_pod_probes_the_pod_without_labels_and_its_neighbour(loopback_mesh):
+    facts = observe_enforcement(*loopback_mesh)
+    flows = resolve_trials(facts.participants, facts.trials)
+    assert {
+        (flow.source.region, flow.target.role)
+        for flow in flows
+        if flow.trial.before_labelling and (flow.source.role, flow.target.region) == ("database", "us-east-1")
+    } == {("us-east-2", "database"), ("us-east-2", "")}
+
+
+def test_no_database_test_pod_is_started_where_policy_would_ignore_it(loopback_mesh, monkeypatch):
+    mesh, probe_set = loopback_mesh
+    monkeypatch.setattr(ProbeTraffic, "test_pod_differences", lambda _self: {"us-east-2": "a namespaced policy"})
+    facts = observe_enforcement(mesh, probe_set)
+    created = [(each["kind"], each["metadata"]["labels"].get("app")) for _, each in mesh.cluster("us-east-2").created]
+    assert created == [("Pod", None)]
+    assert [(gap.region, gap.error) for gap in unused_test_pods(facts)] == [("us-east-2", "a namespaced policy")]
 
 
 def test_probes_all_roles_and_deletes_pods(loopback_mesh):
