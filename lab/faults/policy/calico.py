@@ -40,7 +40,7 @@ from meshproof.lab.faults.steps.calico import (
 from meshproof.lab.faults.steps.database_client import pod_path
 from meshproof.lab.faults.steps.node import node_location
 from meshproof.lab.faults.steps.objects import EditObject, RestartPod, all_of
-from meshproof.lab.faults.steps.policy import table_has
+from meshproof.lab.faults.steps.policy import rules_lack, table_has
 from meshproof.lab.topology import LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import DatabasePlan
@@ -90,7 +90,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the policy of {first.name} applies only to ingress",
         "NET-POL-013",
         EditObject(first.name, POLICY, lambda _policy: {"spec": {"types": ["Ingress"], "egress": None}}),
-        confirm=table_has(first, TABLE, "chain egress", present=False),
+        confirm=rules_lack(first, TABLE, f"gnp/{NAME}/egress/"),
         follows={"NET-POL-007", "NET-POL-014"},
     )
     to_store = {
@@ -126,7 +126,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the policy is not applied in {third.name}; policies are not federated",
         "NET-POL-014",
         Delete(third.name, POLICY),
-        confirm=table_has(third, TABLE, "chain", present=False),
+        confirm=rules_lack(third, TABLE, f"gnp/{NAME}/"),
         follows=DENIALS,
     )
     everything = {"selector": "all()", "types": ["Ingress", "Egress"], "ingress": _ALLOW_ALL, "egress": _ALLOW_ALL}
@@ -153,7 +153,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"database pods in {first.name} may query DNS only over TCP",
         "NET-POL-009",
         edit_policy(first, egress=without_dns("UDP")),
-        confirm=table_has(first, TABLE, "udp dport 53", present=False),
+        confirm=rules_lack(first, TABLE, f"gnp/{NAME}/", "udp dport 53"),
         # Resolvers try UDP first, so these pods resolve no names.
         follows={"NET-DNS-007"},
     )
@@ -162,7 +162,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"database pods in {third.name} may query DNS only over UDP and cannot retry truncated responses",
         "NET-POL-009",
         edit_policy(third, egress=without_dns("TCP")),
-        confirm=table_has(third, TABLE, "tcp dport 53", present=False),
+        confirm=rules_lack(third, TABLE, f"gnp/{NAME}/", "tcp dport 53"),
     )
     yield policy_fault(
         "policy-clients-blocked",

@@ -26,6 +26,7 @@ from meshproof.lab.faults.steps.cilium import (
     including,
     misspell_field,
     peer_is_unknown,
+    policy_lacks,
     reconfigure_agents,
     remove_cluster_label,
     rule_comment,
@@ -85,7 +86,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the policy of {second.name} has no egress rules",
         "NET-POL-013",
         Patch(second.name, POLICY, {"spec": {"egress": None}}),
-        confirm=ruleset_lacks(second, "chain egress-"),
+        confirm=policy_lacks(second, "egress"),
         follows={"NET-POL-007", "NET-POL-014"},
     )
     yield policy_fault(
@@ -104,7 +105,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the policy is not applied in {third.name}",
         "NET-POL-014",
         Delete(third.name, POLICY),
-        confirm=ruleset_is_empty(third),
+        confirm=policy_lacks(third),
         follows=DENIALS,
     )
     yield policy_fault(
@@ -165,7 +166,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the policy of {second.name} has no rule for DNS",
         "NET-POL-009",
         edit_policy(second, egress=without_rule(TO_DNS)),
-        confirm=ruleset_lacks(second, "dport 53"),
+        confirm=policy_lacks(second, "egress", "dport 53"),
         follows=_DATABASE_ISOLATED | {"NET-DNS-007"},
     )
     yield policy_fault(

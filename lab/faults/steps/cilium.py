@@ -15,7 +15,7 @@ from meshproof.lab.faults.model import Confirm, Control, Create, Patch, Step
 from meshproof.lab.faults.steps.database_client import pod_address
 from meshproof.lab.faults.steps.node import node_location
 from meshproof.lab.faults.steps.objects import EditObject, all_of
-from meshproof.lab.faults.steps.policy import LAST_APPLIED, region_ruleset, table_has
+from meshproof.lab.faults.steps.policy import LAST_APPLIED, region_ruleset, rules_lack, table_has
 from meshproof.lab.kube.objects import is_ready
 from meshproof.lab.topology import CILIUM_VNI, LabNode, LabRegion
 
@@ -295,6 +295,11 @@ def ruleset_has(region: LabRegion, text: str, *, present: bool = True) -> Confir
 def ruleset_lacks(region: LabRegion, text: str) -> Confirm:
     """Confirm that a region's nodes enforce policy and that no rule contains `text`."""
     return all_of(ruleset_has(region, "chain ingress-"), ruleset_has(region, text, present=False))
+
+
+def policy_lacks(region: LabRegion, section: str = "", text: str = "") -> Confirm:
+    """Confirm that the database's policy has no rule in a section, or in any, that contains `text`."""
+    return rules_lack(region, TABLE, f"ccnp/{NAME}/{section}", text)
 
 
 def ruleset_is_empty(region: LabRegion) -> Confirm:

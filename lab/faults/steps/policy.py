@@ -29,6 +29,19 @@ def table_has(region: LabRegion, table: str, text: str, *, present: bool = True)
     return lambda control: (text in region_ruleset(control, region, table)) is present
 
 
+def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> Confirm:
+    """Confirm that no rule has a comment that starts with `comment` or, with `text`, that no such rule contains it.
+
+    In a lab that is in use, the table also has the rules of other policies.
+    """
+
+    def confirm(control: Control) -> bool:
+        lines = region_ruleset(control, region, table).splitlines()
+        return not any(f'"{comment}' in line and text in line for line in lines)
+
+    return confirm
+
+
 def is_not_ready(path: str, region: LabRegion) -> Confirm:
     """Confirm that a pod exists and is not Ready."""
 
