@@ -16,7 +16,7 @@ from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.policy.objects import read_policies
-from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_group, calico_namespace, cilium_namespace, served_groups
 from meshproof.probes.runtime.namespace import is_owned, read_namespace

@@ -20,7 +20,7 @@ from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict, not_tested
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
 from meshproof.probes.observers.observer import needs_of
-from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.provision.provider import allow_disruption
 from meshproof.reporting.aggregation import CheckResult, RunResults, aggregate_results
 from meshproof.scenarios.survival.experiments import missing_outage_verdict

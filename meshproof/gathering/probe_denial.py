@@ -6,7 +6,7 @@ import time
 from datetime import timedelta
 
 from meshproof.probes.observers.policy.objects import read_policies
-from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 
 MAX_AGE = timedelta(seconds=3)

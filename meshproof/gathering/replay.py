@@ -13,7 +13,7 @@ from meshproof.model.errors import MeshproofError, RequirementInconclusive
 from meshproof.model.facts import Policies
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
-from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.provision.progress import Progress
 from meshproof.storage.facts import RECORDED, facts_file, read_facts, write_facts
 from meshproof.storage.files import write_files, write_text

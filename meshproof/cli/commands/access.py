@@ -25,8 +25,8 @@ from meshproof.model.section import adapter
 from meshproof.model.tier import Tier
 from meshproof.model.values import Duration
 from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.preflight import agents_namespace, roles
-from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime import rbac as manifest
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import SERVED_GROUP, STORED_GROUP, calico_group

@@ -24,7 +24,7 @@ from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict
 from meshproof.probes import preflight
 from meshproof.probes.observers.policy.objects import read_policies
-from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision import provider
 from meshproof.provision.environment.file import load_environment

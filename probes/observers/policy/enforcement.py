@@ -28,9 +28,9 @@ from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
 from meshproof.probes.observers.policy.port_scan import SweepResults, sweep_ports
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.policy.propagation import new_pod_flows, probe_relabelling
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
-from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
 from meshproof.probes.runtime.probe_pods import ProbeSet

@@ -15,7 +15,7 @@ from meshproof.model.facts import PeerKind
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT
 from meshproof.model.verdict import Outcome
-from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.reporting.model import Answer
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy.test_denied import check_undeclared_ports

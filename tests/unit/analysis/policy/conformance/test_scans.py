@@ -11,7 +11,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.suites.policy import test_denied as denied
 from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.conformance.policy_world import EAST, PLAN, REGIONS, SQL, member, no_role, role
-from tests.unit.probes.test_probe_traffic import calico, stored
+from tests.unit.probes.observers.policy.test_probe_traffic import calico, stored
 
 
 def scanned(**in_east):

@@ -25,8 +25,8 @@ from meshproof.probes.observers.policy.kinds import LAST_APPLIED, dry_run_polici
 from meshproof.probes.observers.policy.objects import observe_policies, read_policies
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.port_scan import SweepResults
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.policy.remote_endpoints import read_network_sets
-from meshproof.probes.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied

@@ -26,7 +26,7 @@ from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
-from meshproof.probes.probe_traffic import ProbeTraffic
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.network_policy import network_policies
 from meshproof.suites.policy import test_allowed as allowed
 from meshproof.suites.policy import test_coverage as coverage
