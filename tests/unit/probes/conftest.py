@@ -7,6 +7,7 @@ import secrets
 import subprocess
 import sys
 import threading
+import zlib
 from datetime import timedelta
 
 import pytest
@@ -292,7 +293,7 @@ class RecordedCluster:
             return {**body, "spec": {**body["spec"], "ports": ports}}
         body["metadata"].setdefault("uid", f"uid-{len(self.created)}")
         if path.endswith("/pods"):
-            address = f"127.0.{abs(hash(self.region)) % 200 + 1}.{len(self.created)}"
+            address = f"127.0.{zlib.crc32(self.region.encode()) % 200 + 1}.{len(self.created)}"
             self.collections.setdefault(path, []).append({**body, "status": running(address)})
         return body
 
