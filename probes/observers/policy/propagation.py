@@ -130,13 +130,11 @@ def _probe_without_labels(
 
     Only that shows that the source's cluster has seen the change: the other flows are decided on the target's node.
     """
-    neighbours = _no_role_neighbours(matrix, declared.target)[:1]
-    compared = [
-        replace(declared, target=target, mode=ProbeMode.LABELLED_LATER, must_pass=False, controls=controls)
-        for neighbour in neighbours
-        for controls in [matrix.controls(declared.source, neighbour)]
-        for target in (declared.target, neighbour)
-    ]
+    compared = []
+    if neighbours := _no_role_neighbours(matrix, declared.target):
+        controls = matrix.controls(declared.source, neighbours[0])
+        to_pod = replace(declared, mode=ProbeMode.LABELLED_LATER, must_pass=False, controls=controls)
+        compared = [to_pod, replace(to_pod, target=neighbours[0])]
     return poll(
         lambda: probe_flows(clusters, matrix.endpoints, [*flows, *compared]).trials,
         until=lambda trials: len({trial.outcome is ProbeOutcome.OPEN for trial in trials[len(flows) :]}) < 2,
