@@ -40,7 +40,7 @@ from meshproof.lab.faults.steps.cilium import (
     without_port,
     without_rule,
 )
-from meshproof.lab.faults.steps.objects import EditObject
+from meshproof.lab.faults.steps.objects import EditObject, all_of
 from meshproof.lab.topology import LabTopology
 
 _STRAY_PORT = "26258"
@@ -86,7 +86,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the policy of {second.name} has no egress rules",
         "NET-POL-013",
         Patch(second.name, POLICY, {"spec": {"egress": None}}),
-        confirm=policy_lacks(second, "egress"),
+        confirm=all_of(ruleset_has(second, "chain ingress-"), policy_lacks(second, "egress")),
         follows={"NET-POL-007", "NET-POL-014"},
     )
     yield policy_fault(
@@ -166,7 +166,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the policy of {second.name} has no rule for DNS",
         "NET-POL-009",
         edit_policy(second, egress=without_rule(TO_DNS)),
-        confirm=policy_lacks(second, "egress", "dport 53"),
+        confirm=all_of(ruleset_has(second, "chain ingress-"), policy_lacks(second, "egress", "dport 53")),
         follows=_DATABASE_ISOLATED | {"NET-DNS-007"},
     )
     yield policy_fault(

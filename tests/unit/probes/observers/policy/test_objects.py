@@ -294,7 +294,8 @@ def test_new_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh)
         return {facts.participants[trial.target] for trial in facts.trials if trial.mode is mode}
 
     assert [gap.region for gap in facts.gaps_naming("changes")] == ["us-east-1"]
-    assert {each.region for each in targets(ProbeMode.LABELLED_LATER)} == {"us-east-2"}
+    probed = sorted((each.region, each.role) for each in targets(ProbeMode.LABELLED_LATER))
+    assert probed == [("us-east-2", ""), ("us-east-2", "database")]
     assert {each.region for each in targets(ProbeMode.NEW_POD) & targets(ProbeMode.DIRECT)} == set(mesh.regions)
 
 
