@@ -181,11 +181,25 @@ class SurvivalGoal:
 
 @dataclass(frozen=True)
 class ReplicationCount:
-    """A CockroachDB node's counts of under-replicated and unavailable ranges; None if not reported."""
+    """A CockroachDB node's gauges, summed over its stores. One that is absent or is not a count is None.
+
+    Attributes:
+        unavailable: the ranges with too few replicas on live nodes. It does not show whether Raft makes progress.
+        ranges: the ranges that this node counts: those whose first live replica it has.
+        leaders: its Raft leaders. Only the sum over all live nodes is comparable with that of `ranges`.
+        tripped: its replicas whose circuit breaker has tripped, so that they reject requests.
+        slow_raft: its requests that are stuck in Raft.
+        live_nodes: the nodes that it considers live; 0 if it is not live itself. Not available over SQL.
+    """
 
     node: str
     underreplicated: int | None
     unavailable: int | None
+    ranges: int | None = None
+    leaders: int | None = None
+    tripped: int | None = None
+    slow_raft: int | None = None
+    live_nodes: int | None = None
 
 
 @dataclass(frozen=True)

@@ -3,6 +3,7 @@
 They need no login, so they still respond when the cluster has lost quorum.
 """
 
+import math
 import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
@@ -12,14 +13,16 @@ from meshproof.analysis.formation.members import PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Gap, HealthResponse, ReplicationCount
 from meshproof.model.plan import DatabasePlan
+from meshproof.probes.database.cockroachdb.statements import STORE_GAUGES, as_count
 from meshproof.probes.database.https import HttpsResponse, https_get, probe_health
 from meshproof.probes.database.interface import Dialer
 
-_SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? (?P<value>\S+)")
+_SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? ?(?P<value>\S*)")
 
 HEALTH, READY, METRICS = "/health", "/health?ready=1", "/_status/vars"
 
-UNDERREPLICATED, UNAVAILABLE = "ranges_underreplicated", "ranges_unavailable"
+_STORE_GAUGES = {name: metric.replace(".", "_") for name, metric in STORE_GAUGES.items()}
+_GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes"}
 CLOCK_OFFSET = "clock_offset_meannanos"
 LICENCE = "seconds_until_enterprise_license_expiry"
 NODE_ID = "node_id"
@@ -33,13 +36,23 @@ POLL_TIMEOUT = timedelta(seconds=5)
 
 
 def parse_metrics(text: str) -> Mapping[str, float]:
-    """Parse the Prometheus text format into values by metric name, with ranges summed over the stores."""
+    """Parse the Prometheus text format into values by metric name, with the range gauges summed over the stores.
+
+    A metric is left out if its value, or that of one of its stores, is not a finite number.
+    """
     totals: dict[str, float] = {}
     for line in text.splitlines():
         match = _SAMPLE.match(line)
-        if match and (match["name"] not in totals or match["name"] in (UNDERREPLICATED, UNAVAILABLE)):
-            totals[match["name"]] = totals.get(match["name"], 0.0) + float(match["value"])
-    return totals
+        if match and (match["name"] not in totals or match["name"] in _STORE_GAUGES.values()):
+            totals[match["name"]] = totals.get(match["name"], 0.0) + _parse_value(match["value"])
+    return {name: total for name, total in totals.items() if math.isfinite(total)}
+
+
+def _parse_value(text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        return math.nan
 
 
 def parse_node_id(text: str) -> str:
@@ -79,8 +92,8 @@ class ConsoleClient:
             text = reply.body.decode("utf-8", "replace")
             values, node = parse_metrics(text), parse_node_id(text) or f"{member.pod} of {member.region}"
             metrics[node] = values
-            ranges = (int(values[name]) if name in values else None for name in (UNDERREPLICATED, UNAVAILABLE))
-            counts.append(ReplicationCount(node, *ranges))
+            gauges = {name: as_count(values.get(metric)) for name, metric in _GAUGES.items()}
+            counts.append(ReplicationCount(node, **gauges))
         return tuple(counts), metrics, gaps
 
     def _get(self, member: PlannedMember, path: str, within: timedelta) -> HttpsResponse:

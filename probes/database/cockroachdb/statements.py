@@ -42,10 +42,18 @@ STATUS = (
     "SELECT node_id, activity, args, (metrics->>'clock-offset.meannanos')::FLOAT8 AS clock_offset "
     "FROM crdb_internal.kv_node_status"
 )
-COUNTS = (
-    "SELECT node_id, sum((metrics->>'ranges.underreplicated')::FLOAT8) AS underreplicated, "
-    "sum((metrics->>'ranges.unavailable')::FLOAT8) AS unavailable FROM crdb_internal.kv_store_status GROUP BY node_id"
-)
+STORE_GAUGES = {
+    "underreplicated": "ranges.underreplicated",
+    "unavailable": "ranges.unavailable",
+    "ranges": "ranges",
+    "leaders": "replicas.leaders",
+    "tripped": "kv.replica_circuit_breaker.num_tripped_replicas",
+    "slow_raft": "requests.slow.raft",
+}
+"""The metric behind each field of `ReplicationCount`: https://www.cockroachlabs.com/docs/stable/metrics."""
+
+_SUMS = ", ".join(f"sum((metrics->>'{metric}')::FLOAT8) AS {name}" for name, metric in STORE_GAUGES.items())
+COUNTS = f"SELECT node_id, {_SUMS} FROM crdb_internal.kv_store_status GROUP BY node_id"  # noqa: S608 - constants
 """Store metrics, persisted every 10 s. The fallback if the metrics endpoint is unreachable."""
 
 NO_PRIVILEGE = "42501"
@@ -162,15 +170,16 @@ def read_status(query: QueryFunction) -> ClusterStatus:
 
 
 def read_range_counts(query: QueryFunction) -> tuple[ReplicationCount, ...]:
-    """Return each node's last persisted counts of under-replicated and unavailable ranges."""
-
-    def to_int(number: float | None) -> int | None:
-        return None if number is None else int(number)
-
+    """Return each node's last persisted gauges. Those of a dead node are as old as its death."""
     return tuple(
-        ReplicationCount(str(row["node_id"]), to_int(row["underreplicated"]), to_int(row["unavailable"]))
+        ReplicationCount(str(row["node_id"]), **{name: as_count(row.get(name)) for name in STORE_GAUGES})
         for row in query(COUNTS)
     )
+
+
+def as_count(value: object) -> int | None:
+    """Return the value of a gauge that counts things, or None unless it is a whole number that is not negative."""
+    return int(value) if isinstance(value, int | float) and value >= 0 and float(value).is_integer() else None
 
 
 def _parse_max_offsets(args: Iterable[str]) -> Iterable[float]:

@@ -45,6 +45,10 @@ class Node:
     offset_ns: int = 1_200_000
     underreplicated: int = 0
     unavailable: int = 0
+    ranges: int = 1000
+    leaders: int = 1000
+    tripped: int = 0
+    slow_raft: int = 0
     ready: int = 200
     unreachable: set[int] = field(default_factory=set)
 
@@ -57,6 +61,19 @@ class Node:
     def store(self) -> int:
         """Differs from the node ID, to catch code that confuses the two."""
         return 10 - self.number
+
+    @property
+    def store_metrics(self) -> dict[str, int]:
+        """A test removes a metric by setting its attribute to None."""
+        metrics = {
+            "ranges.unavailable": self.unavailable,
+            "ranges.underreplicated": self.underreplicated,
+            "ranges": self.ranges,
+            "replicas.leaders": self.leaders,
+            "kv.replica_circuit_breaker.num_tripped_replicas": self.tripped,
+            "requests.slow.raft": self.slow_raft,
+        }
+        return {name: value for name, value in metrics.items() if value is not None}
 
 
 @dataclass
@@ -255,8 +272,9 @@ class ClusterDouble:
     def _stores(self, region, client, text):
         self._storage(client)
         if "metrics" in text:
-            columns = [("node_id", INT8), ("underreplicated", FLOAT8), ("unavailable", FLOAT8)]
-            return Table(columns, [(node.number, node.underreplicated, node.unavailable) for node in self.nodes])
+            aliases = dict(re.findall(r"metrics->>'([^']+)'\S* AS (\w+)", text))
+            columns = [("node_id", INT8), *((alias, FLOAT8) for alias in aliases.values())]
+            return Table(columns, [(node.number, *map(node.store_metrics.get, aliases)) for node in self.nodes])
         return Table([("node_id", INT8), ("store_id", INT8)], [(node.number, node.store) for node in self.nodes])
 
     def _status(self, region, client, text):
@@ -415,11 +433,12 @@ class ClusterDouble:
                 if self.release >= (23, 2)
                 else f'{{store="{node.store}"}}'
             )
+            stores = "".join(f"{name.replace('.', '_')}{labels} {x}\n" for name, x in node.store_metrics.items())
             return 200, (
                 "# HELP ranges_unavailable Number of ranges with fewer live replicas than needed for quorum\n"
                 "# TYPE ranges_unavailable gauge\n"
-                f"ranges_unavailable{labels} {node.unavailable}\n"
-                f"ranges_underreplicated{labels} {node.underreplicated}\n"
+                f"{stores}"
+                f"liveness_livenodes {sum(each.live for each in self.nodes) if node.live else 0}\n"
                 f"node_id {node.number}\n"
                 f"clock_offset_meannanos {node.offset_ns:.6g}\n"
                 f'seconds_until_enterprise_license_expiry{{tenant="system"}} {self.licence_s:g}\n'
