@@ -8,6 +8,7 @@ from typing import Any
 
 import yaml
 
+from meshproof.kube.stores import PATRONI_DATA
 from meshproof.lab.cluster.manifests import (
     PAUSE_IMAGE,
     TOLERATE_ALL,
@@ -87,6 +88,7 @@ def _configure_patroni(spec: dict[str, Any], container: dict[str, Any], plan: Da
     container |= {
         "image": standin.MEMBER_IMAGE,
         "env": [
+            {"name": PATRONI_DATA, "value": standin.DATA_DIRECTORY},
             {"name": standin.CERTIFICATES_VARIABLE, "value": plan.certificate_folder},
             {"name": standin.ETCD_VARIABLE, "value": f"https://{dcs.member_host(plan, region)}:{dcs.CLIENT_PORT}"},
         ],

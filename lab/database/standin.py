@@ -18,6 +18,7 @@ RUN = PurePosixPath("/run/cockroachdb")
 """An in-memory emptyDir."""
 
 DATA_FOLDER = "/cockroach/cockroach-data"
+DATA_DIRECTORY = f"{DATA_FOLDER}/pgdata"
 _PRIVATE = RUN / "private"
 """Mode 0700; holds copies of the database's and the DCS client's keys, and PostgreSQL's Unix socket."""
 _KEYS, _DCS_KEYS, _SOCKETS = (f"{_PRIVATE}/{name}" for name in ("certificates", "store-certificates", "socket"))
@@ -110,7 +111,7 @@ def configuration(plan: DatabasePlan, region: str, host: str, dcs_endpoint: str)
         "postgresql": {
             "listen": f"0.0.0.0:{plan.sql_port}",
             "connect_address": f"{host}:{plan.sql_port}",
-            "data_dir": f"{DATA_FOLDER}/pgdata",
+            "data_dir": DATA_DIRECTORY,
             "bin_dir": f"/usr/lib/postgresql/{POSTGRESQL}/bin",
             "basebackup": {"checkpoint": "fast", "compress": "server-lz4"},
             "use_unix_socket": True,

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from meshproof.analysis.formation.members import has_ordinal
-from meshproof.analysis.parsers.cockroach import NO_VOLUME, locate_stores, try_parse_start
+from meshproof.analysis.parsers.cockroach import expand_variables, try_parse_start
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.model.plan import DatabasePlan
 
@@ -75,13 +75,18 @@ def _database_traits(container: KubeObject, database: DatabasePlan) -> tuple[boo
     )
 
 
-def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
-    """Return whether a store of `cockroach start` is known to be lost when the pod is deleted."""
-    container = database_container(pod["spec"], database)
-    mounts = [(mount["name"], mount["mountPath"]) for mount in container.get("volumeMounts") or ()]
-    volumes = pod["spec"].get("volumes") or ()
-    ephemeral = {volume["name"] for volume in volumes if volume.keys() & {"emptyDir", "ephemeral"}}
-    return not {NO_VOLUME, *ephemeral}.isdisjoint(locate_stores(command_of(container), mounts))
+def literal_environment(container: KubeObject, namespace: str) -> dict[str, str]:
+    """Return the variables that the manifest alone determines. A value may refer to earlier variables."""
+    values: dict[str, str] = {}
+    for variable in container.get("env") or ():
+        name, source = variable["name"], variable.get("valueFrom")
+        if not source:
+            values[name] = expand_variables(variable.get("value", ""), values, shell=False)
+        elif source.get("fieldRef", {}).get("fieldPath") == "metadata.namespace":
+            values[name] = namespace
+        else:
+            values.pop(name, None)
+    return values
 
 
 def command_of(container: KubeObject) -> tuple[str, ...]:

@@ -1,14 +1,17 @@
 """Select the nodes that a run verifies."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
+from typing import Any
 
+from meshproof.analysis.policy.selectors.label_selector import matches, parse_label_selector
 from meshproof.kube.cluster import Cluster, KubeObject
 
 UNSUPPORTED_NODES = ("kubernetes.io/os=windows", "eks.amazonaws.com/compute-type=fargate", "type=virtual-kubelet")
 """Labels of nodes that can run neither a Linux DaemonSet nor a pod that is bound by `nodeName`."""
 
 SCALE_DOWN_TAINTS = ("ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted", "karpenter.sh/disruption")
+BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 JOIN_TIMEOUT = timedelta(minutes=10)
 """How long a new node may take to become Ready."""
 
@@ -47,3 +50,38 @@ def excluding_label(node: KubeObject, exclude: Iterable[str] = ()) -> str | None
 def list_nodes(cluster: Cluster, exclude: tuple[str, ...] = ()) -> list[KubeObject]:
     """List the nodes that are neither unsupported nor have one of the labels `exclude`. Raises ApiError."""
     return [node for node in cluster.items("/api/v1/nodes") if not excluding_label(node, exclude)]
+
+
+def may_run_on(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
+    """Return whether taints, cordon and nodeSelector allow the pod on the node. Affinity is ignored."""
+    spec, labels = node.get("spec") or {}, node["metadata"].get("labels") or {}
+    if not (pod_spec.get("nodeSelector") or {}).items() <= labels.items():
+        return False
+    taints = [taint for taint in spec.get("taints") or () if taint.get("effect") in BLOCKING_EFFECTS]
+    if spec.get("unschedulable"):
+        taints.append({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"})
+    tolerations = pod_spec.get("tolerations") or ()
+    return all(any(_tolerates(toleration, taint) for toleration in tolerations) for taint in taints)
+
+
+def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
+    if toleration.get("effect") not in (None, "", taint.get("effect")):
+        return False
+    if toleration.get("operator") == "Exists":
+        return toleration.get("key") in (None, "", taint["key"])
+    return toleration.get("key") == taint["key"] and (toleration.get("value") or "") == (taint.get("value") or "")
+
+
+def matches_node_affinity(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
+    """Return whether the node satisfies a pod's required node affinity. Raises ValueError for Gt and Lt."""
+
+    def satisfies(term: KubeObject, key: str, values: Mapping[str, str]) -> bool:
+        return matches(parse_label_selector({"matchExpressions": term.get(key)}), values)
+
+    affinity = pod_spec.get("affinity", {}).get("nodeAffinity", {})
+    required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution")
+    return required is None or any(
+        satisfies(term, "matchExpressions", node["metadata"]["labels"])
+        and satisfies(term, "matchFields", {"metadata.name": node["metadata"]["name"]})
+        for term in required["nodeSelectorTerms"]
+    )

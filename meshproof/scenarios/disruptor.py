@@ -12,6 +12,7 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import DatabasePod
 from meshproof.model.fleet import Capability, OutageMode
 from meshproof.model.formatting import format_list
+from meshproof.model.preconditions import PreconditionError
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.observers.formation.workloads import read_pods
 from meshproof.probes.runtime.clusters import Clusters
@@ -19,7 +20,6 @@ from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.components import component_ttl
 from meshproof.provision.outages.guard import Guard, OutageSteps
 from meshproof.scenarios.preconditions import (
-    PreconditionError,
     QuorumLossError,
     failing_canary,
     require_healthy,

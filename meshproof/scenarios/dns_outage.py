@@ -16,6 +16,7 @@ from meshproof.model import disruption
 from meshproof.model.facts import DnsResponse, QueryPurpose
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import RegionPlan
+from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.resolution import DnsQuery, send_queries
@@ -26,7 +27,6 @@ from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.components import plan_database_pod_deletion, plan_pod_deletion, plan_scale_down
 from meshproof.scenarios.disruptor import RECOVERY_TIMEOUT, Disruptor
 from meshproof.scenarios.pod_churn import Condition
-from meshproof.scenarios.preconditions import PreconditionError
 
 RECREATE_TIMEOUT = timedelta(seconds=120)
 RESOLVER_TIMEOUT = timedelta(seconds=5)

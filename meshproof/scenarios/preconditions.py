@@ -16,16 +16,13 @@ from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
+from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
 from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, SessionError
 
 FAILOVER = "DB-SURV-001"
 PLACEMENT = frozenset({"DB-FORM-014", "DB-SURV-012"})
 """These concern the loss of any region. `require_quorum` decides for the one that an outage hits."""
-
-
-class PreconditionError(MeshproofError):
-    """The database is unhealthy before an experiment. No fault was injected."""
 
 
 class QuorumLossError(MeshproofError):

@@ -210,6 +210,7 @@ def _workload_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
             yield RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover")
         yield RbacRule("list", "apps", "statefulsets", namespace, "to detect an operator or a pending rollout")
         yield RbacRule("list", "", "persistentvolumeclaims", namespace, "to confirm that the data outlasts its pod")
+        yield RbacRule("get", "", "persistentvolumes", None, "to confirm that the data outlasts its pod")
         yield from _allow("get update", "apps", "statefulsets/scale", namespace, "to stop a region's database")
         if operator := database_of(scope.fleet.plan).operator_in(scope.region):
             deployments.append(operator)

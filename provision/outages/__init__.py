@@ -5,13 +5,15 @@ part of the `lease` or as cloud tags. The next run, or `meshproof heal FILE`, ro
 provider supports it, a timer in the environment also ends the outage.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Protocol
 
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import OutageMode
+from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.provision.errors import ProvisionError
 
 
@@ -35,8 +37,8 @@ class Outages(Protocol):
     def modes(self) -> frozenset[OutageMode]:
         """The available outage modes."""
 
-    def dry_run(self, request: OutageRequest) -> None:
-        """Raise the OutageError with which its targets or its rollback would refuse the outage. Nothing is changed."""
+    def dry_run(self, request: OutageRequest) -> Sequence[Established]:
+        """Return what is established about the targets, or raise the OutageError of `begin`. Nothing is changed."""
 
     def begin(self, request: OutageRequest, precondition: Callable[[], None]) -> tuple[PodTermination, ...]:
         """Heal any abandoned outage, inject this one, and wait until it takes effect.
@@ -74,6 +76,17 @@ PARTITION_MODES = frozenset({OutageMode.ISOLATION, OutageMode.ONE_WAY})
 
 class OutageError(ProvisionError):
     """An outage could not be injected or healed."""
+
+
+@contextmanager
+def establishing(where: str) -> Iterator[None]:
+    """Refuse the outage with an OutageError if a precondition in the block is false, or cannot be evaluated."""
+    try:
+        with reading("an object that the outage concerns"):
+            yield
+    except PreconditionError as error:
+        what = f"no fault was injected: {error.what}"
+        raise OutageError(what, where=where, observed=error.observed, remedy=error.remedy) from error
 
 
 def require_valid_credential(expires: datetime | None, until: datetime, *, where: str, remedy: str) -> None:

@@ -11,7 +11,12 @@ from meshproof.model.plan import Plan
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.guard import OutageSteps
-from meshproof.provision.outages.pods import delete_targets, find_database_pods, require_stateless_recreation
+from meshproof.provision.outages.pods import (
+    delete_targets,
+    find_database_pods,
+    require_recreation,
+    require_stateless_recreation,
+)
 from meshproof.provision.outages.replicas import (
     DEPLOYMENTS,
     pods_path,
@@ -62,27 +67,24 @@ def plan_scale_down(
 
 
 def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grace_seconds: int) -> OutageSteps:
-    """Plan to delete stateless pods. Raises OutageError unless they would be recreated unchanged."""
-    require_stateless_recreation(handle, pods)
+    """Plan to delete stateless pods. The guard refuses that unless they would be recreated unchanged."""
 
     def inject() -> tuple[()]:
-        require_stateless_recreation(handle, pods)
         with connected(handle, OutageError) as api:
             for pod in pods:
                 metadata = pod["metadata"]
                 api.delete(f"{pods_path(metadata['namespace'])}/{metadata['name']}", grace_seconds=grace_seconds)
         return ()
 
-    return OutageSteps((), inject)
+    return OutageSteps((), inject, verify_targets=partial(require_stateless_recreation, handle, pods))
 
 
 def plan_database_pod_deletion(fleet: Fleet, region: str) -> OutageSteps:
-    """Plan to delete a region's first database pod. Raises OutageError unless it would return with its data."""
-    find = partial(find_database_pods, fleet.cluster(region), database_of(fleet.plan), limit=1)
-    find()
+    """Plan to delete a region's first database pod. The guard refuses that unless it would return with its data."""
+    target = find_database_pods(fleet.cluster(region), database_of(fleet.plan), limit=1)
 
     def inject() -> tuple[()]:
-        delete_targets(find(), grace=1)
+        delete_targets(target, grace=1)
         return ()
 
-    return OutageSteps((), inject)
+    return OutageSteps((), inject, verify_targets=partial(require_recreation, [target]))

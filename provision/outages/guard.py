@@ -7,16 +7,17 @@ import math
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from types import FrameType
 
-from meshproof.logs import ignore_errors, timed
+from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.preconditions import Established
 from meshproof.provision.outages import OutageError, OutageRequest
 from meshproof.provision.outages.journal import Rollback, apply_rollback, journal_of
 from meshproof.provision.outages.lease import RENEW_INTERVAL, DisruptionLease
@@ -34,6 +35,7 @@ class OutageSteps:
     Attributes:
         rollbacks: the actions that undo the fault, determined before injection.
         inject: returns when the fault has taken effect.
+        verify_targets: finds what `inject` will act on, and establishes that it will return.
         prepare: slow steps that precede it, such as starting timers. The preconditions are checked again after each.
         verify_rollback: establishes, without a change, that the rollbacks are permitted and stay so until a given time.
         settle: waits until the rollbacks have taken effect.
@@ -44,6 +46,7 @@ class OutageSteps:
     prepare: tuple[Callable[[], None], ...] = ()
     verify_rollback: Callable[[datetime], object] = lambda _until: None
     settle: Callable[[], None] = lambda: None
+    verify_targets: Callable[[], Sequence[Established]] = tuple
 
 
 OutagePlanner = Callable[[OutageRequest], OutageSteps]
@@ -156,10 +159,12 @@ class Guard:
             raise OutageError(f"no fault was injected: {reason}")
 
     def _check(self, steps: OutageSteps, ttl: timedelta, precondition: Callable[[], None]) -> None:
-        """Check what changes slowly first, so that the database's health is as recent as possible."""
+        """Check what takes long first, so that the database's health and its pods are as recent as possible."""
         self._lease.confirm(rollback_deadline(ttl))  # may wait for an API server
         steps.verify_rollback(rollback_deadline(ttl))
         precondition()
+        for topic, text in steps.verify_targets():
+            log.info("precondition %s: %s", topic, text)
         self._lease.confirm(rollback_deadline(ttl), within=RENEW_INTERVAL)
         self.require_permission()
 
@@ -192,9 +197,11 @@ class GuardedOutages:
         """The available outage modes."""
         return frozenset(self._planners)
 
-    def dry_run(self, request: OutageRequest) -> None:
-        """Plan the outage and verify its rollback."""
-        self._plan(request).verify_rollback(rollback_deadline(request.ttl))
+    def dry_run(self, request: OutageRequest) -> Sequence[Established]:
+        """Plan the outage, and verify its rollback and its targets."""
+        steps = self._plan(request)
+        steps.verify_rollback(rollback_deadline(request.ttl))
+        return steps.verify_targets()
 
     def begin(
         self, request: OutageRequest, precondition: Callable[[], None] = lambda: None

@@ -12,6 +12,7 @@ from meshproof.kube.database import STATEFUL_SET, controller_of
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.plan import BgpTopology, Cni, RegionPlan
+from meshproof.model.preconditions import Established
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest
 from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
@@ -23,6 +24,7 @@ from meshproof.provision.outages.pods import (
     find_targets,
     kill_all,
     kill_restarted,
+    require_recreation,
     require_stateless_recreation,
     wait_for_termination,
 )
@@ -74,6 +76,11 @@ class KubernetesOutages:
         )
         operators = [each for each in rollbacks if each.resource == DEPLOYMENTS]
         stateful_sets = [each for each in rollbacks if each.resource == STATEFUL_SETS]
+        targets: list[TargetPods] = []
+
+        def verify_targets() -> list[Established]:
+            targets[:] = map(self._pods, request.regions)
+            return require_recreation(targets, scale_down=True)
 
         def start_timers() -> None:
             for workload in rollbacks:
@@ -87,7 +94,6 @@ class KubernetesOutages:
 
         def inject() -> tuple[PodTermination, ...]:
             require_timers(self._fleet, rollbacks)
-            targets = [self._pods(region) for region in request.regions]
             kill_all(targets)
             for workload in stateful_sets:
                 with connected(self._fleet.cluster(workload.region), OutageError) as api:
@@ -107,6 +113,7 @@ class KubernetesOutages:
             rollbacks,
             inject,
             prepare=tuple(prepare),
+            verify_targets=verify_targets,
             verify_rollback=lambda _until: verify_scaling(self._fleet, rollbacks),
         )
 
@@ -131,45 +138,55 @@ class KubernetesOutages:
         return workloads
 
     def _first_pods(self, request: OutageRequest, *, killed: bool) -> OutageSteps:
-        for region in request.regions:
-            self._first_pod(region)  # refuses a pod that might not return
-        return OutageSteps((), partial(self._delete_first_pods, request, killed=killed))
-
-    def _delete_first_pods(self, request: OutageRequest, *, killed: bool) -> tuple[PodTermination, ...]:
         """Delete each region's first database pod, after a SIGKILL if `killed`."""
-        targets = [self._first_pod(region) for region in request.regions]
-        if killed:
-            kill_all(targets)
-        for pods in targets:
-            delete_targets(pods)
-        if killed:
-            kill_restarted(targets)
-        terminations = wait_for_termination(targets)
-        return () if killed else terminations
+        targets: list[TargetPods] = []
+
+        def verify_targets() -> list[Established]:
+            targets[:] = (self._pods(region, limit=1) for region in request.regions)
+            return require_recreation(targets)
+
+        def inject() -> tuple[PodTermination, ...]:
+            if killed:
+                kill_all(targets)
+            for pods in targets:
+                delete_targets(pods)
+            if killed:
+                kill_restarted(targets)
+            terminations = wait_for_termination(targets)
+            return () if killed else terminations
+
+        return OutageSteps((), inject, verify_targets=verify_targets)
 
     def _routing(self, request: OutageRequest) -> OutageSteps:
-        for region in request.regions:
-            self._routing_pods(region)  # refuses pods that might not return
-        return OutageSteps((), partial(self._delete_routing_pods, request))
-
-    def _routing_pods(self, region: str) -> TargetPods:
-        targets = routing_pods(self._fleet, region)
-        require_stateless_recreation(targets.handle, targets.pods)
-        return targets
-
-    def _delete_routing_pods(self, request: OutageRequest) -> tuple[PodTermination, ...]:
         """Delete the mesh control plane's pods; their controllers recreate them."""
-        targets = [self._routing_pods(region) for region in request.regions]
-        for pods in targets:
-            delete_targets(pods, grace=1)
-        wait_for_termination(targets)
-        return ()
+        targets: list[TargetPods] = []
 
-    def _pods(self, region: str) -> TargetPods:
-        return find_database_pods(self._fleet.cluster(region), self._plan, scale_down=True)
+        def verify_targets() -> list[Established]:
+            targets[:] = (routing_pods(self._fleet, region) for region in request.regions)
+            return [fact for each in targets for fact in require_stateless_recreation(each.handle, each.pods)]
 
-    def _first_pod(self, region: str) -> TargetPods:
-        return find_database_pods(self._fleet.cluster(region), self._plan, limit=1)
+        def inject() -> tuple[()]:
+            for pods in targets:
+                delete_targets(pods, grace=1)
+            wait_for_termination(targets)
+            return ()
+
+        return OutageSteps((), inject, verify_targets=verify_targets)
+
+    def _pods(self, region: str, limit: int | None = None) -> TargetPods:
+        return find_database_pods(self._fleet.cluster(region), self._plan, limit)
+
+
+def with_verified_pods(fleet: Fleet, planner: OutagePlanner) -> OutagePlanner:
+    """Extend the planner of a power loss. Kubernetes restarts or replaces the database pods, as after a deletion."""
+
+    def verify_targets(request: OutageRequest) -> list[Established]:
+        database = database_of(fleet.plan)
+        return require_recreation(find_database_pods(fleet.cluster(region), database) for region in request.regions)
+
+    if fleet.database is None:  # a run injects no outage then
+        return planner
+    return lambda request: replace(planner(request), verify_targets=partial(verify_targets, request))
 
 
 def routing_pods(fleet: Fleet, region: str) -> TargetPods:

@@ -13,18 +13,19 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from http import HTTPStatus
 
-from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube import recreation
+from meshproof.kube.cluster import KubeObject
 from meshproof.kube.database import database_container, select_database_pods
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.exec import ExecStream, deadline_in
-from meshproof.kube.recreation import DeletionRisk, deletion_risks, stateless_deletion_risks
 from meshproof.logs import ignore_errors
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import DatabasePlan
+from meshproof.model.preconditions import Established
 from meshproof.polling import poll
 from meshproof.provision.connection import connected
-from meshproof.provision.outages import OutageError
+from meshproof.provision.outages import OutageError, establishing
 from meshproof.provision.outages.replicas import has_stopped, list_pods, pods_path
 
 DELETION_MARGIN = timedelta(seconds=60)
@@ -92,62 +93,43 @@ def find_targets(
     return TargetPods(handle, namespace, selector, targets, version, time.monotonic())
 
 
-def find_database_pods(
-    handle: ClusterHandle, database: DatabasePlan, limit: int | None = None, *, scale_down: bool = False
-) -> TargetPods:
+def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int | None = None) -> TargetPods:
     """Return a region's database pods, or the first `limit` by name.
 
     Raises:
-        OutageError: there is none, `require_recreation` refuses, or an API request failed.
+        OutageError: there is none, or an API request failed.
     """
     namespace = database.namespace(handle.region)
-    with connected(handle, OutageError) as api:
+    where = f"{handle.region}: {namespace}"
+    with connected(handle, OutageError) as api, establishing(where):
         pods, version = list_pods(api, namespace, "")
         members = select_database_pods(api, database, pods)
-        targets = tuple(sorted(members, key=lambda pod: pod["metadata"]["name"])[:limit])
-        require_recreation(api, database, targets, scale_down=scale_down)
-    if not targets:
-        where = f"{handle.region}: {namespace}"
+    if not members:
         raise OutageError("no matching pod", where=where, expected=f"pods of Service {database.service}")
     return TargetPods(
         handle=handle,
         namespace=namespace,
         selector="",
-        pods=targets,
+        pods=tuple(sorted(members, key=lambda pod: pod["metadata"]["name"])[:limit]),
         resource_version=version,
         listed_at=time.monotonic(),
         database=database,
     )
 
 
-def require_recreation(
-    api: Cluster, database: DatabasePlan, pods: Iterable[KubeObject], *, scale_down: bool = False
-) -> None:
-    """Refuse to go on unless the pods would be recreated unchanged and with their data. See `deletion_risks`.
-
-    Raises:
-        OutageError: they might not.
-        ApiError: that is unknown.
-    """
-    risks = deletion_risks(api, database, pods, scale_down=scale_down)
-    _refuse_risks(risks, where=f"{api.region}: {database.namespace(api.region)}")
+def require_recreation(targets: Iterable[TargetPods], *, scale_down: bool = False) -> list[Established]:
+    """Establish that database pods would be recreated unchanged and with their data. Raises OutageError."""
+    established = []
+    for each in targets:
+        with connected(each.handle, OutageError) as api, establishing(f"{each.handle.region}: {each.namespace}"):
+            established += recreation.require_recreation(api, each.database, each.pods, scale_down=scale_down)
+    return established
 
 
-def require_stateless_recreation(handle: ClusterHandle, pods: Iterable[KubeObject]) -> None:
-    """Raise OutageError unless these pods without data are known to be recreated unchanged."""
-    with connected(handle, OutageError) as api:
-        _refuse_risks(stateless_deletion_risks(api, pods), where=handle.region)
-
-
-def _refuse_risks(risks: Sequence[DeletionRisk], *, where: str) -> None:
-    if risks:
-        raise OutageError(
-            f"{risks[0].consequence}; none was deleted",
-            where=where,
-            expected="pods that are recreated unchanged and with their data",
-            observed="; ".join(risk.observed for risk in risks),
-            remedy="; ".join(dict.fromkeys(risk.remedy for risk in risks)),
-        )
+def require_stateless_recreation(handle: ClusterHandle, pods: Iterable[KubeObject]) -> list[Established]:
+    """Establish that these pods without data would be recreated unchanged. Raises OutageError."""
+    with connected(handle, OutageError) as api, establishing(handle.region):
+        return recreation.require_stateless_recreation(api, pods)
 
 
 def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:

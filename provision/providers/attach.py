@@ -33,7 +33,9 @@ from meshproof.provision.identity import (
     server_versions,
 )
 from meshproof.provision.outages.cloud import heal_before_attaching
+from meshproof.provision.outages.guard import GuardedOutages
 from meshproof.provision.outages.journal import journal_of
+from meshproof.provision.outages.kubernetes import KubernetesOutages, with_verified_pods
 from meshproof.provision.outages.recovery import cloud_outages
 from meshproof.provision.ssh_command import node_command
 
@@ -105,9 +107,6 @@ class AttachProvider:
 
     def outages(self, guard: Guard) -> Outages:
         """Combine cloud and Kubernetes outages. For isolation, Kubernetes takes precedence because it has a timer."""
-        from meshproof.provision.outages.guard import GuardedOutages
-        from meshproof.provision.outages.kubernetes import KubernetesOutages
-
         return GuardedOutages(guard, cloud_planners(guard.fleet) | KubernetesOutages(guard.fleet).planners)
 
     def networks(self, fleet: Fleet) -> CloudNetworks:
@@ -207,6 +206,7 @@ def cloud_planners(fleet: Fleet) -> dict[OutageMode, OutagePlanner]:
     if (account := fleet.cloud_account) is None:
         return {}
     planners = cloud_outages(fleet).planners
+    planners[OutageMode.POWER] = with_verified_pods(fleet, planners[OutageMode.POWER])
     return {mode: planners[mode] for mode in account.outage_modes}
 
 

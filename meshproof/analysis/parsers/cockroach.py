@@ -1,10 +1,10 @@
 """Parse the `cockroach start` command of a container, and the shell script around it without running anything."""
 
+import posixpath
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pathlib import PurePosixPath
 
 SHELLS = ("sh", "bash", "dash", "ash")
 ENTRY_POINT_SHELL = "shell"
@@ -24,9 +24,21 @@ DNS_SRV = "--experimental-dns-srv"
 SWITCHES = (DNS_SRV, "--insecure", "--logtostderr", "--accept-sql-without-tls", "--disable-cluster-name-verification")
 """Common flags that do not take the next word as their value."""
 
-WORKING_DIRECTORY, DEFAULT_STORE = PurePosixPath("/cockroach"), "cockroach-data"
-NO_VOLUME = ""
-"""The location of a store in memory or in the container's own file system."""
+WAL_FAILOVER = "--wal-failover"
+WORKING_DIRECTORY, DEFAULT_STORE = "/cockroach", "cockroach-data"
+IN_MEMORY = "type=mem"
+
+_PREFIXES = frozenset(
+    {"if", "then", "elif", "else", "fi", "while", "until", "do", "done", "!"}
+    | {"exec", "env", "tini", "dumb-init", "--"}
+)
+_PREPARATIONS = frozenset(
+    {"export", "set", "ulimit", "umask", "echo", "printf", "sleep", "test", "[", "[[", "true"}
+    | {"mkdir", "chmod", "chown", "cp", "cat", "getent", "nslookup"}
+)
+"""Commands that neither change the working directory, nor move or remove a store, nor set a variable unseen."""
+
+_ASSIGNMENT = re.compile(r"(\w+)\+?=")
 
 _REFERENCE = re.compile(r"\$\((\w+)\)|\$\{(\w+)\}|\$(\w+)")
 """A variable as Kubernetes expands it (group 1), or as a shell does."""
@@ -58,6 +70,7 @@ def _script(words: Sequence[str]) -> str | None:
 def _split(script: str) -> Iterator[list[str]]:
     substitutions: list[str] = []
     text = _mask_substitutions(script.replace("\\\n", ""), substitutions)
+    text = re.sub(r"#.*\n", "\\g<0>\n", text)  # shlex drops the newline that ends a comment, which joins two commands
     lexer = shlex.shlex(text, posix=True, punctuation_chars=";&|()<>\n")
     lexer.whitespace = " \t\r"
     lexer.whitespace_split = True
@@ -186,7 +199,7 @@ def join_variables(command: Sequence[str], environment: Mapping[str, str]) -> tu
     start = try_parse_start(command)
     text = ",".join([*start.join_addresses, start.value(CLUSTER_NAME)]) if start else ""
     used = {"".join(reference) for reference in _REFERENCE.findall(text)}
-    assigned = set(re.findall(r"(\w+)\+?=", " ".join(command)))
+    assigned = set(_ASSIGNMENT.findall(" ".join(command)))
     return tuple((name, value) for name, value in environment.items() if name in used - assigned)
 
 
@@ -208,16 +221,52 @@ def expanded_start(command: Sequence[str], variables: Mapping[str, str]) -> Star
     )
 
 
-def locate_stores(command: Sequence[str], mounts: Sequence[tuple[str, str]]) -> Iterator[str | None]:
-    """Yield for each --store its volume among the (name, path) mounts, `NO_VOLUME`, or None if that is unknown."""
-    start = try_parse_start(command)
-    for store in start.values(STORE) or [DEFAULT_STORE] if start else ():
-        fields = (field.removeprefix("path=") for field in store.split(","))
-        path = next((field for field in fields if "=" not in field), "/")
-        if matches := [(len(at), name) for name, at in mounts if (WORKING_DIRECTORY / path).is_relative_to(at)]:
-            yield max(matches)[1]
-        else:  # a relative path may have another working directory
-            yield NO_VOLUME if path.startswith("/") and "$" not in path else None
+def store_paths(command: Sequence[str], variables: Mapping[str, str], *, working_directory: str | None) -> list[str]:
+    """Return the absolute path, or `IN_MEMORY`, of each store and of a separate write-ahead log.
+
+    Args:
+        command: a container's command and args.
+        variables: the literal values of its environment.
+        working_directory: its workingDir; None for that of CockroachDB's image.
+
+    Raises:
+        ValueError: these do not determine the paths.
+    """
+    command = [expand_variables(word, variables, shell=False) for word in command]
+    assigned = set(_ASSIGNMENT.findall(" ".join(command)))
+    start = expanded_start(command, {name: value for name, value in variables.items() if name not in assigned})
+    if start is None:
+        raise ValueError("the container's command does not show `cockroach start`")
+    if (programs := _programs(command)) not in ([PROGRAM], [start.verb]):
+        raise ValueError(f"the container runs {', '.join(programs)}, and not just {PROGRAM}")
+    if start.values(""):
+        raise ValueError("an argument of `cockroach start` belongs to no flag, and may add one")
+    logs = [value for value in start.values(WAL_FAILOVER) if value.split(",")[0] not in ("among-stores", "disabled")]
+    stores = start.values(STORE) or [DEFAULT_STORE]
+    return [_store_path(store, working_directory or WORKING_DIRECTORY) for store in stores + logs]
+
+
+def _programs(command: Sequence[str]) -> list[str]:
+    """Return what a container runs, apart from its shell and `_PREPARATIONS`."""
+
+    def program(words: Sequence[str]) -> str:
+        names = (posixpath.basename(word).removesuffix(".sh") for word in words if not _ASSIGNMENT.match(word))
+        return next((name for name in names if name not in _PREFIXES), "")
+
+    if program(command) not in (*SHELLS, ENTRY_POINT_SHELL, PROGRAM):
+        return [program(command)]
+    return [name for name in map(program, split_commands(command)) if name and name not in _PREPARATIONS]
+
+
+def _store_path(store: str, working_directory: str) -> str:
+    """Parse a value such as "attrs=ssd,path=/mnt/a"."""
+    fields = [field.removeprefix("path=") for field in store.split(",")]
+    if IN_MEMORY in fields:
+        return IN_MEMORY
+    paths = [field for field in fields if "=" not in field]
+    if len(paths) != 1 or not re.fullmatch(r"[\w./=,:%+@-]+", store):
+        raise ValueError(f"the store {store} is not a literal path")
+    return posixpath.normpath(posixpath.join(working_directory, paths[0]))
 
 
 def _parse_flags(words: Sequence[str]) -> list[tuple[str, str]]:

@@ -25,6 +25,7 @@ from meshproof.model.disruption import DELETE_DATABASE_POD, RECREATED
 from meshproof.model.facts import Database, Gap, Impact
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.preconditions import Established
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
@@ -168,10 +169,14 @@ class PlanWriter:
     def _dry_run(self, request: OutageRequest) -> Iterator[str]:
         guard = Guard(self._fleet, DisruptionLease(self._fleet.clusters, "plan"), refusal=lambda: "this is only a plan")
         try:
-            self._provider.outages(guard).dry_run(request)
+            yield from _lines(self._provider.outages(guard).dry_run(request))
         except OutageError as error:
             self.refused = True
             yield indent(f"REFUSED:   {error}", "   ")
+
+
+def _lines(established: Iterable[Established]) -> Iterator[str]:
+    return (f"   {topic + ':':<11}{text}" for topic, text in established)
 
 
 def _without_runner(timer: timedelta | None) -> str:

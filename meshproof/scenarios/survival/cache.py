@@ -10,7 +10,7 @@ from filelock import FileLock
 from meshproof.logs import timed
 from meshproof.model.bugs import as_inconclusive, is_bug, on_thread_crash
 from meshproof.model.facts import Outage
-from meshproof.scenarios.preconditions import PreconditionError
+from meshproof.model.preconditions import PreconditionError
 from meshproof.scenarios.survival.experiments import Experiment
 from meshproof.storage.facts import (
     GATHERING,

@@ -38,6 +38,7 @@ from meshproof.model.facts.operation import READS, TABLE_OPERATIONS, Operation, 
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
+from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
 from meshproof.probes.database.interface import (
     OPERATION_TIMEOUTS,
@@ -47,7 +48,7 @@ from meshproof.probes.database.interface import (
     SessionError,
 )
 from meshproof.provision.outages import OutageRequest, Outages
-from meshproof.scenarios.preconditions import PreconditionError, require_healthy, require_quorum
+from meshproof.scenarios.preconditions import require_healthy, require_quorum
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority
 from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor

@@ -16,8 +16,8 @@ from meshproof.logs import ignore_errors, log
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Impact, Milestone, Outage, OutageEvent
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.formatting import format_list, grouped
+from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
-from meshproof.scenarios.preconditions import PreconditionError
 from meshproof.scenarios.survival.monitor import MonitorSamples
 from meshproof.scenarios.watch.monitor import SupervisedMonitor
 from meshproof.scenarios.watch.workload import RotatingWorkload

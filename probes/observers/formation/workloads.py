@@ -4,21 +4,22 @@ Each kind is listed separately, so that a missing RBAC permission affects only t
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.parsers.cockroach import expand_variables, join_variables
+from meshproof.analysis.parsers.cockroach import join_variables
 from meshproof.analysis.policy.selectors.label_selector import matches, parse_label_selector
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     command_of,
     database_container,
-    has_ephemeral_store,
     list_database_pods,
+    literal_environment,
     select_database_pods,
     service_selects,
 )
+from meshproof.kube.nodes import may_run_on
+from meshproof.kube.stores import has_ephemeral_store
 from meshproof.model.facts import (
     DatabasePod,
     DisruptionBudget,
@@ -40,7 +41,6 @@ DEFAULT_GRACE_S = 30.0
 """The default of `terminationGracePeriodSeconds`."""
 
 CPU, MEMORY = "cpu", "memory"
-BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 
 
 def _rules(scope: RbacScope) -> Iterator[RbacRule]:
@@ -91,7 +91,7 @@ def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> S
         service=spec.get("serviceName") or "",
         grace=float(template.get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)),
         liveness_timeout=container["livenessProbe"].get("timeoutSeconds", 1) if "livenessProbe" in container else None,
-        variables=join_variables(command, _literal_environment(container, metadata["namespace"])),
+        variables=join_variables(command, literal_environment(container, metadata["namespace"])),
         liveness_path=_http_path(container.get("livenessProbe")),
         readiness_path=_http_path(container.get("readinessProbe")),
         pod_management=spec.get("podManagementPolicy") or "OrderedReady",
@@ -102,20 +102,6 @@ def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> S
 
 def _http_path(probe: KubeObject | None) -> str:
     return str(((probe or {}).get("httpGet") or {}).get("path", ""))
-
-
-def _literal_environment(container: KubeObject, namespace: str) -> dict[str, str]:
-    """Return the variables that the manifest alone determines. A value may refer to earlier variables."""
-    values: dict[str, str] = {}
-    for variable in container.get("env") or ():
-        name, source = variable["name"], variable.get("valueFrom")
-        if not source:
-            values[name] = expand_variables(variable.get("value", ""), values, shell=False)
-        elif source.get("fieldRef", {}).get("fieldPath") == "metadata.namespace":
-            values[name] = namespace
-        else:
-            values.pop(name, None)
-    return values
 
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
@@ -163,7 +149,7 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
         cpu=requests.get(CPU),
         memory=requests.get(MEMORY),
         command=command_of(container),
-        variables=join_variables(command_of(container), _literal_environment(container, metadata["namespace"])),
+        variables=join_variables(command_of(container), literal_environment(container, metadata["namespace"])),
     )
 
 
@@ -215,23 +201,3 @@ def read_node_capacities(cluster: Cluster, database: DatabasePlan) -> tuple[Node
         if all(may_run_on(node, pod["spec"]) for pod in members[:1])
         and (allocatable := node["status"].get("allocatable"))
     )
-
-
-def may_run_on(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
-    """Return whether taints, cordon and nodeSelector allow the pod on the node. Affinity is ignored."""
-    spec, labels = node.get("spec") or {}, node["metadata"].get("labels") or {}
-    if not (pod_spec.get("nodeSelector") or {}).items() <= labels.items():
-        return False
-    taints = [taint for taint in spec.get("taints") or () if taint.get("effect") in BLOCKING_EFFECTS]
-    if spec.get("unschedulable"):
-        taints.append({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"})
-    tolerations = pod_spec.get("tolerations") or ()
-    return all(any(_tolerates(toleration, taint) for toleration in tolerations) for taint in taints)
-
-
-def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
-    if toleration.get("effect") not in (None, "", taint.get("effect")):
-        return False
-    if toleration.get("operator") == "Exists":
-        return toleration.get("key") in (None, "", taint["key"])
-    return toleration.get("key") == taint["key"] and (toleration.get("value") or "") == (taint.get("value") or "")

@@ -33,7 +33,7 @@ def plan(monkeypatch, capsys):
     monkeypatch.setattr(outage, "connect_existing", lambda _environment: FLEET)
     monkeypatch.setattr(outage, "provider_for", lambda _environment: AttachProvider())
     monkeypatch.setattr(outage, "read_placement", lambda _fleet: placement)
-    monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: None)
+    monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: ())
     return lambda *options: (main(["outage", "plan", "prod.yaml", *options]), "".join(capsys.readouterr()))
 
 

@@ -1,9 +1,7 @@
 """A check can inject only what it declares, with consent, and only while the database can bear it."""
 
 import ast
-from contextlib import nullcontext
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -14,8 +12,6 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.plan import Canary
 from meshproof.probes.preflight import roles
-from meshproof.provision.outages import OutageError, pods
-from meshproof.provision.outages.components import plan_pod_deletion
 from meshproof.provision.outages.guard import OutageSteps
 from meshproof.provision.provider import allow_disruption
 from meshproof.scenarios.disruptor import Disruptor
@@ -81,12 +77,6 @@ def test_no_pod_is_deleted_while_a_canary_fails(context, query, reason):
     plan = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", query, "orders"),)))
     observed = refusal(context, plan=plan)
     assert (reason in observed, bool(observed)) == (True, bool(reason))
-
-
-def test_a_dns_or_cni_pod_without_a_controller_is_not_deleted(monkeypatch):
-    monkeypatch.setattr(pods, "connected", lambda *_: nullcontext())
-    with pytest.raises(OutageError, match="would not be recreated"):
-        plan_pod_deletion(SimpleNamespace(region=EAST), [{"metadata": {"name": "coredns"}}], grace_seconds=0)
 
 
 @pytest.mark.parametrize(

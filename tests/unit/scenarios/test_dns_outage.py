@@ -127,7 +127,7 @@ def model(monkeypatch, tmp_path):
     monkeypatch.setattr(dns_outage, "plan_scale_down", model.plan_scale_down)
     for module in (components, target_pods):
         monkeypatch.setattr(module, "connected", lambda handle, _: nullcontext(model.cluster(handle.region)))
-    monkeypatch.setattr(target_pods, "require_recreation", Mock())  # the pods of the model have no storage
+    monkeypatch.setattr(components, "require_recreation", lambda _: ())  # the pods of the model have no storage
     return model
 
 
@@ -224,12 +224,11 @@ def test_an_evicted_dns_pod_prevents_nothing(model):
     assert model.run(REMOTE_OUTAGE).outcome is Outcome.MET
 
 
-def test_a_database_pod_without_a_controller_and_a_volume_is_not_deleted(model, monkeypatch):
-    monkeypatch.setattr(target_pods, "require_recreation", require_recreation)
+def test_a_database_pod_without_a_volume_is_not_deleted(model, monkeypatch):
+    monkeypatch.setattr(components, "require_recreation", require_recreation)
     member = model.cluster(FIRST).pods["cockroachdb-0"]
-    del member["metadata"]["ownerReferences"]
     member["spec"]["containers"] = [{"name": "db", "args": ["start", "--store=type=mem,size=1GiB"]}]
-    with pytest.raises(RequirementInconclusive, match=r"ephemeral store.*has no controller"):
+    with pytest.raises(RequirementInconclusive, match="might lose their data"):
         model.run(NEW_ADDRESS)
     assert model.changes == []
 

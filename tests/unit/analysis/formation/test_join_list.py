@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.parsers.cockroach import join_variables, locate_stores, parse_start_command, split_commands
+from meshproof.analysis.parsers.cockroach import join_variables, parse_start_command, split_commands
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.verdict import Outcome
 from meshproof.suites.formation.test_membership import test_join_lists_cover_all_regions
@@ -146,19 +146,6 @@ def test_variables_of_the_join_list(plan, words, outcome):
         workloads(plan), "stateful_sets", lambda sts: replace(sts, command=tuple(words), variables=variables)
     )
     assert test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan)).outcome is outcome
-
-
-@pytest.mark.parametrize(
-    ("flags", "volumes"),
-    [
-        ([], {"data"}),
-        (["--store=attrs=ssd,path=/mnt/a,size=90%", "-s", "cockroach-data"], {"data", "extra"}),
-        (["--store=$(DIR)", "--store=/mnt"], {None, "extra"}),
-    ],
-)
-def test_store_volumes(flags, volumes):
-    mounts = (("data", "/cockroach/cockroach-data/"), ("logs", "/cockroach/cockroach-data/logs"), ("extra", "/mnt"))
-    assert set(locate_stores(("start", *flags), mounts)) == volumes
 
 
 @pytest.mark.parametrize(

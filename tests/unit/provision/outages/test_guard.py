@@ -10,7 +10,6 @@ from unittest.mock import Mock
 import pytest
 from tenacity import wait_fixed
 
-from meshproof.cli.commands import heal
 from meshproof.cli.main import main
 from meshproof.fixtures.guard import guard_of
 from meshproof.model.catalogue import load_catalogue
@@ -21,26 +20,11 @@ from meshproof.provision.outages.recovery import Recovery, exclusive_disruption
 from meshproof.scenarios.preconditions import survival_requirements
 from meshproof.storage.run_folder import Run
 from meshproof.storage.safety import record_violation, stop_disruptions, stop_reason
-from tests.unit.provision.outages.api_double import ApiServers, Client
-from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST
-from tests.unit.scenarios.survival.virtual_time import Thread, virtual_time
+from tests.unit.provision.outages.api_double import Client
+from tests.unit.scenarios.survival.model import CENTRE, EAST, REGIONS, WEST
+from tests.unit.scenarios.survival.virtual_time import Thread
 
 REQUEST = OutageRequest(OutageMode.PODS, (EAST,))
-
-
-@pytest.fixture
-def clock():
-    with virtual_time() as clock:
-        yield clock
-        clock.sleep(60)  # lets the threads that renew Leases end
-
-
-@pytest.fixture
-def servers(tmp_path, monkeypatch, clock):
-    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "empty"))
-    servers = ApiServers(PLAN, tmp_path, monkeypatch)
-    monkeypatch.setattr(heal, "_fleet_of", lambda _file: servers.fleet("laptop"))
-    return servers
 
 
 @pytest.fixture
@@ -251,14 +235,14 @@ def test_refusals(servers, tmp_path, reason, while_timer_starts):
 @pytest.mark.usefixtures("first_run")
 def test_refuses_a_workload_that_was_scaled_while_the_timer_started(servers):
     with pytest.raises(OutageError, match="from 3 to 5"):
-        servers.outages("first", lambda: servers.replicas.update({EAST: 5})).begin(REQUEST)
+        servers.outages("first", lambda: servers[EAST].edit(replicas=5)).begin(REQUEST)
     assert servers.replicas[EAST] == 5
 
 
 @pytest.mark.usefixtures("first_run")
 def test_refuses_if_the_timer_could_fire_before_the_fault_ends(servers, clock):
     with pytest.raises(OutageError, match="half of the timer's delay"):
-        servers.outages("first").begin(REQUEST, lambda: clock.sleep(200))
+        servers.outages("first", tuple).begin(REQUEST, lambda: clock.sleep(200))
 
 
 def test_which_violations_bear_on_survival():

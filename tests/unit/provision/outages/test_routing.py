@@ -51,7 +51,7 @@ class FakeApi:
         items = list(map(self.agent, self.labels)) if selector == self.selector else []
         return {"items": items, "metadata": {"resourceVersion": "1"}}
 
-    def delete(self, path, *, grace_seconds):
+    def delete(self, path, *, grace_seconds, **_):
         assert grace_seconds  # after a force deletion, the replacement would overlap with the old pod
         self.deleted.append(path.rpartition("-on-")[2])
 
