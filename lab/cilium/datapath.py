@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from pathlib import Path
 from socket import AF_INET, if_nametoindex
 
 from meshproof.lab.cilium.state import TunnelEntry
@@ -141,6 +142,11 @@ class KernelDatapath:
     def mtu(self) -> int:
         """The MTU of devices on this node."""
         return self._local.mtu if self._local is not None else UNDERLAY_MTU
+
+    def connections(self) -> int:
+        """Return the number of tracked connections. Raises KernelError."""
+        with kernel.netlink(self._netns):
+            return int(Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text())
 
     def tunnel_map(self) -> tuple[TunnelEntry, ...]:
         """Read the tunnel map from the kernel. Raises KernelError."""

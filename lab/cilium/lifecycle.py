@@ -175,6 +175,7 @@ class AgentInstance:
             node=context.node.name,
             settings=self._settings,
             kubernetes_error=kubernetes_error,
+            connections=context.datapath.connections() if maps else 0,
             nodes=nodes,
             ipcache=cluster_view.build_ipcache(context.watch, nodes, remotes, tunnels) if maps else (),
             identities=cluster_view.list_identities(context.watch, remotes),

@@ -159,6 +159,7 @@ class AgentState:
         version: from the pod's image tag, such as "1.16.5".
         settings: the data of cilium-config when the agent started.
         kubernetes_error: the error of the API server check, or "".
+        connections: the entries of netfilter's table, which stands in for the BPF connection maps.
     """
 
     version: str
@@ -167,6 +168,7 @@ class AgentState:
     node: str
     settings: dict[str, str] = field(default_factory=dict)
     kubernetes_error: str = ""
+    connections: int = 0
     nodes: tuple[NodeEntry, ...] = ()
     ipcache: tuple[IpcacheRecord, ...] = ()
     identities: tuple[IdentityEntry, ...] = ()

@@ -74,9 +74,10 @@ OPTIONS = {
     ),
     "--port-scan": Option(
         "TCP ports to scan on database pods: none; a sample of 1,500; all 65,535 from their own nodes (ingress); "
-        "or all between regions too, which takes minutes.",
-        choices=("none", "sample", "ingress", "all"),
-        default="ingress",
+        "or all between regions too, which takes minutes. Both need known room in the connection tables. "
+        "auto is ingress where denied packets leave no state, and a sample elsewhere.",
+        choices=("none", "sample", "auto", "ingress", "all"),
+        default="auto",
     ),
     "--soak": Option("Hold idle connections for at least this long, like 10m.", metavar="DURATION"),
 }

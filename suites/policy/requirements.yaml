@@ -164,8 +164,8 @@ requirements:
     method:
       observation: >-
         Subtracts `policy.allow` from the ingress that the rules allow from non-database peers. Probes every database
-        pod from pods without a role and other roles, also with IP fragments, and scans all its TCP ports from a pod
-        on its node, unless `--port-scan` limits that. From the tier `node-access`, probes from other nodes and
+        pod from pods without a role and other roles, also with IP fragments, and scans all its TCP ports or a sample,
+        depending on `--port-scan` and the data plane. From the tier `node-access`, probes from other nodes and
         through NodePorts. With `probes.capture`, tests source address spoofing.
       met: >-
         No rule allows undeclared ingress, and every undeclared probe is denied while its positive controls pass.

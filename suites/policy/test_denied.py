@@ -21,7 +21,7 @@ from meshproof.analysis.policy.conformance.observed import (
     role_of,
 )
 from meshproof.analysis.policy.conformance.predicted import shared_predictor
-from meshproof.analysis.policy.conformance.scans import ingress_coverage, scan_findings, scans_from
+from meshproof.analysis.policy.conformance.scans import ingress_coverage, sampling_remarks, scan_findings, scans_from
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import (
     Enforcement,
@@ -53,7 +53,8 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
     excess, unknown = remainder_findings(plan, policies, enforcement, None)
     senders = {flow.source for flow in observed_flows(enforcement) if flow.source.kind is PeerKind.MEMBER}
     without_listeners = {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
-    open_ports, scan_gaps = scan_findings(scans_from(enforcement, database=True), predictor)
+    scans = scans_from(enforcement, database=True)
+    open_ports, scan_gaps = scan_findings(scans, predictor)
     required: dict[Hashable, str] = {
         (a, b, protocol): PathRef(
             f"undeclared {protocol} ports, {DATABASE} pods of " + RegionRef(a), f"{DATABASE} pods of " + RegionRef(b)
@@ -79,7 +80,11 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
         ],
         violations=[*open_ports, *excess],
         what="probes of undeclared ports between database pods",
-        warnings=[*_sctp_warnings(enforcement), *([_NO_LISTENERS] if without_listeners else [])],
+        warnings=[
+            *_sctp_warnings(enforcement),
+            *([_NO_LISTENERS] if without_listeners else []),
+            *sampling_remarks(scans),
+        ],
     )
 
 

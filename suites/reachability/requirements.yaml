@@ -342,14 +342,16 @@ requirements:
     needs: [node-probes]
     method:
       observation: >-
-        Reads `nf_conntrack_tcp_timeout_established`, `nf_conntrack_count` and `nf_conntrack_max` on every node. The
-        tables of an eBPF data path are not read.
+        Reads `nf_conntrack_tcp_timeout_established`, `nf_conntrack_count` and `nf_conntrack_max` on every node. With
+        Cilium Cluster Mesh, also reads the size, pressure and TCP timeouts of each agent's connection maps. The tables
+        of other eBPF data planes and of VPP are not read; the requirement is then not tested.
       met: The timeout exceeds `budgets.keepalive` and the table is at most 80% full, or the node has no conntrack.
       violated: A node has a shorter timeout or a fuller table.
-      inconclusive: A node's sysctls could not be read.
+      inconclusive: A node's sysctls or Cilium's maps could not be read.
     remedy: >-
       Check `budgets.keepalive` in the environment file. Then raise `conntrack.tcpEstablishedTimeout` or
-      `conntrack.maxPerCore` of kube-proxy, or the sysctls on the node.
+      `conntrack.maxPerCore` of kube-proxy, or the sysctls on the node. For a BPF map, raise
+      `bpf-ct-timeout-regular-tcp` and `bpf-ct-timeout-service-tcp`, or `bpf-map-dynamic-size-ratio`.
     layer: underlay
     explains: [NET-POD-015, NET-POD-020]
 

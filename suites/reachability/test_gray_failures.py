@@ -23,6 +23,7 @@ from meshproof.analysis.reachability.performance import (
 )
 from meshproof.model.facts import (
     Conntrack,
+    ConntrackTable,
     DatabasePorts,
     DatabaseRoutes,
     HeartbeatSample,
@@ -38,11 +39,11 @@ from meshproof.model.facts import (
     forwards,
 )
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.facts.quality import DIAL_TIMEOUT_S, HEARTBEAT_INTERVAL_S
-from meshproof.model.formatting import format_list, grouped, pluralize, qualify_name
+from meshproof.model.facts.quality import DIAL_TIMEOUT_S, HEARTBEAT_INTERVAL_S, MAX_TABLE_USE, DataPlane
+from meshproof.model.formatting import NodeKey, format_list, grouped, pluralize, qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.statistics import upper_bound
 from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
@@ -81,7 +82,6 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
 )
 """What was lost, its (losses, trials) in a sample, the packets of a trial, its localization, and the likely cause."""
 
-MAX_TABLE_USE = 0.8
 SOAK_TOLERANCE_S = 1.0
 
 _SLOW_ONCE = ["stalled", "answered", "answered"]
@@ -318,40 +318,68 @@ def _expired_connections(tested: Mapping[NodePair, IdleSample], *, on_host: bool
         )
 
 
-@requirement("NET-POD-021")
+@requirement("NET-POD-021", tested_if="the nodes track connections with netfilter or Cilium Cluster Mesh")
 def test_conntrack_outlasts_keepalive(plan: Plan, conntrack: Conntrack) -> Verdict:
     """Verify that each node tracks an idle connection beyond the keepalive, and has room for more (NET-POD-021)."""
     keepalive = plan.budgets.keepalive.total_seconds()
-    violations = []
-    for table in conntrack.tables:
-        node = NodeRef(table.region, table.node)
-        if table.timeout <= keepalive:
-            violations.append(
-                Finding(
-                    node,
-                    f"a timeout above the keepalive interval of {keepalive:.0f} s",
-                    f"nf_conntrack_tcp_timeout_established is {table.timeout} s (tcp_loose={table.loose:d})",
-                    "the node forgets an idle connection before its next keepalive, and NAT and policy then drop it",
-                )
-            )
-        if table.limit and table.entries > MAX_TABLE_USE * table.limit:
-            violations.append(
-                Finding(
-                    node,
-                    f"a conntrack table that is at most {MAX_TABLE_USE:.0%} full",
-                    f"{table.entries} of {table.limit} conntrack entries in use",
-                    "a full table drops new connections",
-                )
-            )
-    fullest = max((table.entries / table.limit for table in conntrack.tables if table.limit), default=0)
+    expected = f"conntrack keeps idle flows for over {keepalive:.0f} s, and is at most {MAX_TABLE_USE:.0%} full"
+    tables = conntrack.tables
+    violations = [finding for table in tables for finding in _table_violations(table, keepalive)]
+    unread = _unread_data_planes(plan, conntrack)
+    remarks = [
+        f"{pluralize(len(nodes), 'node')} with {plane.value}: only netfilter's connection table was read"
+        for plane, nodes in unread.items()
+    ]
+    # Open vSwitch uses netfilter's table, and so does a node without a policy agent.
+    if unread.keys() - {DataPlane.OVS, DataPlane.UNKNOWN} and not violations and not conntrack.gaps:
+        return not_tested(expected, "; ".join(remarks), opt_in=True)
+    use = grouped((table.name, table.entries / table.limit) for table in tables if table.limit)
+    measured = [
+        format_values((table.timeout for table in tables), "timeout in s:"),
+        *(f"{name} at most {max(shares):.1%} full" for name, shares in use.items()),
+        f"{conntrack.untracked} without nf_conntrack",
+    ]
     return conclude(
-        expected=f"conntrack keeps idle flows for over {keepalive:.0f} s, and is at most {MAX_TABLE_USE:.0%} full",
-        examined=len(conntrack.tables) + conntrack.untracked,
+        expected=expected,
+        examined=sum(not table.bpf_map for table in tables) + conntrack.untracked,
         what="nodes",
-        measured=f"{format_values((table.timeout for table in conntrack.tables), 'timeout in s:')}; "
-        f"at most {fullest:.1%} full; {conntrack.untracked} without conntrack",
+        measured="; ".join(measured),
         violations=violations,
         gaps=gap_findings(conntrack.gaps),
+        warnings=remarks,
+    )
+
+
+def _table_violations(table: ConntrackTable, keepalive: float) -> Iterator[Finding]:
+    node = NodeRef(table.region, table.node)
+    if table.tracks_tcp and table.timeout <= keepalive:
+        yield Finding(
+            node,
+            f"a timeout above the keepalive interval of {keepalive:.0f} s",
+            f"the TCP timeout of {table.name} is {table.timeout} s"
+            if table.bpf_map
+            else f"nf_conntrack_tcp_timeout_established is {table.timeout} s (tcp_loose={table.loose:d})",
+            "the node forgets an idle connection before its next keepalive, and NAT and policy then drop it",
+        )
+    if table.limit and table.entries > MAX_TABLE_USE * table.limit:
+        yield Finding(
+            node,
+            f"a conntrack table that is at most {MAX_TABLE_USE:.0%} full",
+            f"{table.entries} of {table.limit} entries of {table.name} in use",
+            "a full map evicts idle connections" if table.bpf_map else "a full table drops new connections",
+        )
+
+
+def _unread_data_planes(plan: Plan, conntrack: Conntrack) -> Mapping[DataPlane, Sequence[NodeKey]]:
+    """Return the nodes that have a data plane other than netfilter, and no table of it."""
+    planes = {(region, node): plane for region, node, plane in conntrack.data_planes}
+    if plan.cni is Cni.CILIUM_CLUSTERMESH:
+        planes = {(table.region, table.node): DataPlane.CILIUM for table in conntrack.tables} | planes
+    read = {((table.region, table.node), table.data_plane) for table in conntrack.tables}
+    return grouped(
+        (plane, node)
+        for node, plane in planes.items()
+        if plane is not DataPlane.NETFILTER and (node, plane) not in read
     )
 
 

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path, PurePosixPath
 from typing import Protocol
@@ -43,12 +44,15 @@ _RENDERERS: Mapping[str, Callable[[AgentState], str]] = {
     "identity list": output.identities,
     "endpoint list": output.endpoints,
     "service list": output.services,
+    "metrics list": output.metrics,
+    "config get CTMapEntriesTimeoutTCP": partial(output.timeout, "bpf-ct-timeout-regular-tcp"),
+    "config get CTMapEntriesTimeoutSVCTCP": partial(output.timeout, "bpf-ct-timeout-service-tcp"),
 }
 
 _PARSER = ArgumentParser(add_help=False, allow_abbrev=False)
 _PARSER.add_argument("positionals", nargs="*")
 _PARSER.add_argument("--recursive", action="store_true")
-for _option in ("--output -o", "--kvstore", "--kvstore-opt", "--key", "--value"):
+for _option in ("--output -o", "--match-pattern -p", "--kvstore", "--kvstore-opt", "--key", "--value"):
     _PARSER.add_argument(*_option.split(), nargs="?", default="")
 
 
@@ -132,7 +136,7 @@ class AgentApi(Protocol):
         ...
 
     async def state(self, *, maps: bool = False) -> AgentState:
-        """Return a snapshot of the agent's state. With `maps`, include the ipcache."""
+        """Return a snapshot of the agent's state. With `maps`, include the ipcache and the connections."""
         ...
 
 
@@ -155,7 +159,7 @@ async def run_command(request: CliRequest, agent: AgentApi) -> CliReply:
             f'Error: unknown command "{name}"; the lab\'s {program} has {", ".join(_RENDERERS)}, kvstore'
         )
     try:
-        return CliReply(_RENDERERS[name](await agent.state(maps=name.startswith("bpf"))))
+        return CliReply(_RENDERERS[name](await agent.state(maps=name.startswith(("bpf", "metrics")))))
     except KernelError as error:
         return error_reply(f"Error: cannot read the BPF maps: {error}")
 

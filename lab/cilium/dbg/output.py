@@ -7,6 +7,7 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from meshproof.lab.cilium.state import AgentState, NodeHealth, RemoteState
+from meshproof.model.values import parse_duration
 
 _POLICY_ENABLED = {(False, False): "none", (True, False): "ingress", (False, True): "egress", (True, True): "both"}
 
@@ -27,6 +28,12 @@ def status(state: AgentState) -> str:
     routing = settings.get("routing-mode", "tunnel")
     return to_json(
         {
+            "bpf-maps": {
+                "maps": [
+                    {"name": "Non-TCP connection tracking", "size": _tcp_map_size(state) // 2},
+                    {"name": "TCP connection tracking", "size": _tcp_map_size(state)},
+                ]
+            },
             "cilium": agent,
             "cluster": {"self": state.node if state.cluster == "default" else f"{state.cluster}/{state.node}"},
             "cluster-mesh": {"clusters": [_remote(remote) for remote in state.remotes]},
@@ -52,6 +59,22 @@ def status(state: AgentState) -> str:
             ),
         }
     )
+
+
+def _tcp_map_size(state: AgentState) -> int:
+    return int(state.settings.get("bpf-ct-global-tcp-max", 1 << 19))
+
+
+def metrics(state: AgentState) -> str:
+    """Render `metrics list -p bpf_map_pressure -o json`. An empty map has no metric."""
+    pressure = min(1, state.connections / _tcp_map_size(state))
+    gauge = {"labels": {"map_name": "ct4_global"}, "name": "cilium_bpf_map_pressure", "value": pressure}
+    return to_json([gauge] if pressure else None)
+
+
+def timeout(setting: str, state: AgentState) -> str:
+    """Render `config get` for a timeout of established TCP connections, in nanoseconds."""
+    return f"{parse_duration(state.settings.get(setting, '8000s')).total_seconds() * 1e9:.0f}\n"
 
 
 def nodes(state: AgentState) -> str:

@@ -190,6 +190,32 @@ def parse_remotes(output: str) -> tuple[RemoteStatus, ...]:
     return _parse("status", output, lambda remotes: tuple(map(_remote, remotes or ())))
 
 
+def parse_conntrack_sizes(output: str) -> dict[str, int]:
+    """Parse `cilium-dbg status -o json` into the capacity of each connection map, by its name in metrics."""
+
+    def read(status: Any) -> dict[str, int]:
+        sizes = {each["name"]: each.get("size") for each in status["bpf-maps"]["maps"]}
+        tcp, other = int(sizes["TCP connection tracking"]), int(sizes["Non-TCP connection tracking"])
+        return {"ct4_global": tcp, "ct6_global": tcp, "ct_any4_global": other, "ct_any6_global": other}
+
+    return _parse("status", output, read)
+
+
+def parse_map_pressure(output: str) -> dict[str, float]:
+    """Parse `cilium-dbg metrics list -o json` into the share of each BPF map that is in use, from 0 to 1."""
+
+    def read(metrics: Any) -> dict[str, float]:
+        gauges = (each for each in metrics or () if each["name"] == "cilium_bpf_map_pressure")
+        return {each["labels"]["map_name"]: float(each.get("value", 0)) for each in gauges}
+
+    return _parse("metrics list", output, read)
+
+
+def parse_duration_setting(output: str) -> timedelta:
+    """Parse `cilium-dbg config get` for a duration, which it prints in nanoseconds."""
+    return _parse("config get", output, lambda nanoseconds: timedelta(seconds=nanoseconds / 1e9))
+
+
 def _status_json(status: Any) -> AgentStatus:
     agent, routing = status["cilium"], status.get("routing") or {}
     masquerading = status.get("masquerading")

@@ -311,14 +311,11 @@ class SweepWidth(str, Enum):
 
     NONE = "none"
     SAMPLE = "sample"
+    AUTO = "auto"
+    """Like INGRESS where a scan leaves no state, and like SAMPLE elsewhere."""
     INGRESS = "ingress"
-    """All to each database pod, and a sample between database pods."""
+    """All to each database pod whose node has room for that, and a sample between database pods."""
     ALL = "all"
-
-    @property
-    def scans_all_ingress(self) -> bool:
-        """Whether all ports of each database pod are scanned."""
-        return self in (SweepWidth.INGRESS, SweepWidth.ALL)
 
 
 @dataclass(frozen=True)
@@ -333,6 +330,7 @@ class PortSweep:
         undecided: ports with a probe error.
         accepted: the TCP ports among `reached` that accepted the connection; None if that was not recorded.
         control: whether positive controls passed before and after; None if the declared ports are the control.
+        limited_by: why a scan that could have covered all ports is a sample.
     """
 
     source: int
@@ -346,6 +344,7 @@ class PortSweep:
     ports: tuple[int, ...] = ()
     accepted: tuple[int, ...] | None = None
     control: bool | None = None
+    limited_by: str = ""
 
 
 @dataclass(frozen=True)

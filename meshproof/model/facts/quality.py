@@ -9,6 +9,9 @@ from meshproof.model.facts.gap import FactFamily, Gap
 
 HEARTBEAT_INTERVAL_S = 0.1
 
+MAX_TABLE_USE = 0.8
+"""The share of a connection table that may be in use."""
+
 DIAL_TIMEOUT_S = 4.0
 """CockroachDB's default for COCKROACH_RPC_DIAL_TIMEOUT, which covers the DNS lookup and both handshakes."""
 
@@ -151,9 +154,26 @@ class IdleConnections(FactFamily):
     sent_bytes: int = 0
 
 
+class DataPlane(str, Enum):
+    """What filters the traffic of a node's pods. Of several on one node, the first in this order counts."""
+
+    CALICO_EBPF = "Calico's eBPF data plane"
+    AWS_EBPF = "the eBPF policy agent of the Amazon VPC CNI"
+    VPP = "VPP"
+    OVS = "Open vSwitch"
+    CILIUM = "Cilium"
+    UNKNOWN = "an unidentified data plane"
+    NETFILTER = "netfilter"
+
+
 @dataclass(frozen=True)
 class ConntrackTable:
-    """A node's netfilter connection tracking. `timeout` is that of established TCP connections, in seconds."""
+    """A connection table of a node.
+
+    Attributes:
+        timeout: that of established TCP connections, in seconds.
+        bpf_map: the name of Cilium's map ("ct4_global"); empty for netfilter's table.
+    """
 
     region: str
     node: str
@@ -161,14 +181,36 @@ class ConntrackTable:
     limit: int
     timeout: int
     loose: bool
+    bpf_map: str = ""
+
+    @property
+    def name(self) -> str:
+        """Its name on the node."""
+        return f"cilium_{self.bpf_map}" if self.bpf_map else "nf_conntrack"
+
+    @property
+    def data_plane(self) -> DataPlane:
+        """Its owner."""
+        return DataPlane.CILIUM if self.bpf_map else DataPlane.NETFILTER
+
+    @property
+    def tracks_tcp(self) -> bool:
+        """False for Cilium's maps of the other protocols."""
+        return not self.bpf_map.startswith("ct_any")
 
 
 @dataclass(frozen=True)
 class Conntrack(FactFamily):
-    """The nodes' connection tracking. `untracked` counts the nodes without the kernel module."""
+    """The nodes' connection tracking.
+
+    Attributes:
+        untracked: the number of nodes without netfilter's kernel module.
+        data_planes: (region, node, its data plane).
+    """
 
     tables: tuple[ConntrackTable, ...] = ()
     untracked: int = 0
+    data_planes: tuple[tuple[str, str, DataPlane], ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 

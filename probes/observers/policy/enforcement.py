@@ -15,7 +15,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.catalogue import missing_capability_verdict
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies
-from meshproof.model.facts.policy import NODE_PROBES_DISABLED, TEST_PODS_UNUSED, SweepWidth
+from meshproof.model.facts.policy import NODE_PROBES_DISABLED, TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import observer
@@ -30,6 +30,7 @@ from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods
 from meshproof.probes.observers.policy.port_scan import SweepResults, sweep_ports
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.policy.propagation import new_pod_flows, probe_relabelling
+from meshproof.probes.observers.policy.scan_budget import ScanBudget, read_scan_budget
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
@@ -61,21 +62,28 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     policies = _policies(clusters)
     found = discover_endpoints(clusters, probe_set)
     matrix = FlowMatrix(policy, plan.services_routed, found.endpoints)
-    existing = use_existing_pods(clusters, probe_set, matrix, policies)
+    budget = read_scan_budget(clusters, probe_set, policies)
+    existing = use_existing_pods(clusters, probe_set, matrix, policies, budget)
     differences = ProbeTraffic(clusters.fleet, policies).test_pod_differences()
     needs = {region: replace(each, database=region not in differences) for region, each in existing.needs.items()}
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
         # This scan takes longest, so it neither waits for the test pods nor keeps them running.
-        scan_job = pool.submit(scan_ingress, clusters, existing.matrix, _width(clusters), existing.scan_sources)
+        scan_job = pool.submit(scan_ingress, clusters, existing.matrix, budget, existing.scan_sources)
         with deployed_test_pods(clusters, probe_set, needs) as (test_pods, unstarted):
-            facts = _probe_with_test_pods(clusters, probe_set, existing, test_pods, policies)
+            facts = _probe_with_test_pods(clusters, probe_set, existing, test_pods, policies, budget=budget)
         facts = _with_scans(facts, scan_job.result())
     gaps = (*unstarted, *_unused_gaps(differences.items()), *found.gaps, *facts.gaps, *_untested(clusters, facts))
-    return replace(facts, gaps=gaps, ipv6=found.ipv6)
+    return replace(facts, gaps=(*gaps, *budget.gaps), ipv6=found.ipv6)
 
 
 def _probe_with_test_pods(
-    clusters: Clusters, probe_set: ProbeSet, existing: ExistingPods, test_pods: Sequence[PolicyPod], policies: Policies
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    existing: ExistingPods,
+    test_pods: Sequence[PolicyPod],
+    policies: Policies,
+    *,
+    budget: ScanBudget,
 ) -> Enforcement:
     """Run all probes except the scans from probe pods. The existing endpoints keep their indexes."""
     plan, started = clusters.fleet.plan, [to_flow_endpoint(each) for each in test_pods]
@@ -84,9 +92,9 @@ def _probe_with_test_pods(
     _await_test_pods(clusters, matrix, policies)
     to_scan = {target: pod for target, pod in no_role_sources(matrix).items() if target not in existing.scan_sources}
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
-        scan_job = pool.submit(scan_ingress, clusters, matrix, _width(clusters), to_scan)
-        facts = _probe_ipv4(clusters, matrix)
-        ipv6 = probe_ipv6(clusters, matrix, policies) if plan.dual_stack else Enforcement((), ())
+        scan_job = pool.submit(scan_ingress, clusters, matrix, budget, to_scan)
+        facts = _probe_ipv4(clusters, matrix, budget)
+        ipv6 = probe_ipv6(clusters, matrix, policies, budget) if plan.dual_stack else Enforcement((), ())
         witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
         relabelling = probe_relabelling(clusters, matrix)
         facts = _with_scans(facts, scan_job.result())
@@ -106,14 +114,14 @@ def _unused_gaps(reasons: Iterable[tuple[str, str]]) -> list[Gap]:
     return [Gap(region, "database test pods", reason, (TEST_PODS_UNUSED,)) for region, reason in dict.fromkeys(reasons)]
 
 
-def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix) -> Enforcement:
+def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> Enforcement:
     """Probe the matrix and the bypasses, and scan between database pods, all at once."""
     with (
         listening_in_database_pods(clusters, matrix.endpoints) as (endpoints, unopened),
         ThreadPoolExecutor(max_workers=3, thread_name_prefix="policy") as pool,
     ):
         matrix = replace(matrix, endpoints=endpoints)
-        sweep_job = pool.submit(sweep_ports, clusters, matrix, _width(clusters))
+        sweep_job = pool.submit(sweep_ports, clusters, matrix, budget)
         bypass_jobs = [pool.submit(probe, clusters, matrix) for probe in (probe_node_ports, probe_spoofing)]
         direct = probe_flows(clusters, endpoints, [*matrix.flows(), *new_pod_flows(matrix)])
         batches = [direct, *(job.result() for job in bypass_jobs)]
@@ -123,10 +131,6 @@ def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix) -> Enforcement:
             gaps=(*unopened, *(gap for batch in batches for gap in batch.gaps)),
         )
         return _with_scans(facts, sweep_job.result())
-
-
-def _width(clusters: Clusters) -> SweepWidth:
-    return SweepWidth(clusters.port_scan_width)
 
 
 def _with_scans(facts: Enforcement, scans: SweepResults) -> Enforcement:
@@ -169,7 +173,7 @@ def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies)
     await_flows(clusters, matrix.endpoints, flows, within=clusters.fleet.plan.budgets.pod_ready)
 
 
-def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies) -> Enforcement:
+def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies, budget: ScanBudget) -> Enforcement:
     """Probe between the endpoints that have an IPv6 address. A test pod without one becomes a gap."""
     candidates = [each for each in ipv4.endpoints if each.listener_name or each.participant.ipv6_address]
     results = clusters.each(candidates, lambda each: each.participant.region, partial(_over_ipv6, clusters.fleet.plan))
@@ -182,10 +186,10 @@ def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies) -> Enfo
     with listening_in_database_pods(clusters, ready) as (endpoints, unopened):
         matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
         direct = probe_flows(clusters, endpoints, matrix.flows())
-        scans = sweep_ports(clusters, matrix, _width(clusters))
+        scans = sweep_ports(clusters, matrix, budget)
         predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
         sources = no_role_sources(matrix) | probe_pod_sources(clusters, matrix, predictor)
-        ingress = scan_ingress(clusters, matrix, _width(clusters), sources)
+        ingress = scan_ingress(clusters, matrix, budget, sources)
     gaps += (
         replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps, *ingress.gaps)
     )

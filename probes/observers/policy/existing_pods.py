@@ -6,7 +6,6 @@ from dataclasses import dataclass, replace
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import PeerKind, Policies, ProbeOutcome
-from meshproof.model.facts.policy import SweepWidth
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import DATABASE
 from meshproof.probes.observers.policy.endpoints import as_policy_pod, to_flow_endpoint
@@ -14,6 +13,8 @@ from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowEndpoint, Flo
 from meshproof.probes.observers.policy.ingress_scan import probe_pod_sources
 from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
 from meshproof.probes.observers.policy.pods import RegionNeeds, roles_with_test_pods, undeclared_port
+from meshproof.probes.observers.policy.port_scan import RATE
+from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet, first_on_each_node
 
@@ -36,15 +37,16 @@ class ExistingPods:
     needs: Mapping[str, RegionNeeds]
 
 
-def use_existing_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies) -> ExistingPods:
+def use_existing_pods(
+    clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies, budget: ScanBudget
+) -> ExistingPods:
     """Let real pods represent their roles, and probe pods scan the database, wherever they can."""
     matrix = matrix.extended(_further_probe_pods(clusters, probe_set, matrix))
     predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
     matrix = _with_real_pods_as_test_pods(clusters, probe_set, matrix, predictor)
     sources = probe_pod_sources(clusters, matrix, predictor)
-    scans_all = SweepWidth(clusters.port_scan_width).scans_all_ingress
-    unscanned = _database_nodes(matrix, except_for=sources) if scans_all else set()
-    unscanned &= {pod.node_key for pod in probe_set.on_pods()}
+    unscanned = _database_nodes(matrix, except_for=sources)
+    unscanned &= {pod.node_key for pod in probe_set.on_pods() if not budget.local_objection(pod.node_key, rate=RATE)}
     needs = {
         region: RegionNeeds(
             roles=[role for role in roles_with_test_pods(matrix.policy) if not _is_represented(matrix, role, region)],

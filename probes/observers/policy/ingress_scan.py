@@ -1,7 +1,6 @@
 """Scan the TCP ports of every real database pod from a probe pod or a test pod without a role.
 
-A full scan is sent only from the target's own node. There, netfilter drops a denied SYN before it confirms the
-conntrack entry. Any other node would keep 65,535 entries for two minutes: half of kube-proxy's smallest table.
+A full scan is sent only from the target's own node, and only if the `ScanBudget` allows it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -30,9 +29,13 @@ from meshproof.probes.observers.policy.port_scan import (
     scan_timeout,
     tcp_sweep,
 )
+from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
+
+LOCAL_TIMEOUT_S = 0.8
+"""Within a node, no link loses a SYN. Its retransmission after 1 s would only double the count of policy drops."""
 
 
 @dataclass(frozen=True)
@@ -43,19 +46,22 @@ class _Scan:
     target: int
     ports: tuple[int, ...]
     controls: tuple[FlowSpec, ...]
+    limited_by: str
 
 
-def scan_ingress(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth, sources: Mapping[int, int]) -> SweepResults:
+def scan_ingress(
+    clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget, sources: Mapping[int, int]
+) -> SweepResults:
     """Scan each pod between positive controls. A source scans one pod at a time. Errors become gaps.
 
     `sources` maps the index of each target to that of the pod that scans it.
     """
-    if width is SweepWidth.NONE:
+    if budget.width is SweepWidth.NONE:
         return SweepResults(())
     # Querying a listener resets its counters, which the concurrent probes need.
     matrix = replace(matrix, endpoints=tuple(replace(each, listener_name="") for each in matrix.endpoints))
     sample = sample_ports(clusters, TCP_SAMPLE)
-    scans = [_plan_scan(matrix, source, target, width, sample) for target, source in sources.items()]
+    scans = [_plan_scan(matrix, source, target, budget, sample) for target, source in sources.items()]
     controls = list(dict.fromkeys(control for scan in scans for control in scan.controls))
     by_source = grouped((scan.source, scan) for scan in scans)
     await_flows(clusters, matrix.endpoints, controls, within=clusters.fleet.plan.budgets.pod_ready)
@@ -118,9 +124,14 @@ def no_role_sources(matrix: FlowMatrix) -> dict[int, int]:
     return sources
 
 
-def _plan_scan(matrix: FlowMatrix, source: int, target: int, width: SweepWidth, sample: tuple[int, ...]) -> _Scan:
-    in_full = width.scans_all_ingress and matrix.share_node(source, target)
-    return _Scan(source, target, () if in_full else sample, matrix.controls(source, target))
+def _plan_scan(matrix: FlowMatrix, source: int, target: int, budget: ScanBudget, sample: tuple[int, ...]) -> _Scan:
+    sender, receiver = matrix.endpoints[source].participant, matrix.endpoints[target].participant
+    if matrix.share_node(source, target):
+        limited_by = budget.reserve(sender, receiver, rate=RATE)
+    else:
+        objection = budget.local_objection((receiver.region, receiver.node), rate=RATE)
+        limited_by = objection or "a full scan needs a probe pod on the same node"
+    return _Scan(source, target, sample if limited_by else (), matrix.controls(source, target), limited_by)
 
 
 def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan) -> PortSweep:
@@ -128,11 +139,12 @@ def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _S
     pod = matrix.endpoints[scan.source].pod
     assert pod is not None
     address = str(matrix.endpoints[scan.target].participant.ip)
-    operation = ops.port_scan(address=address, ports=port_ranges(scan.ports), timeout=TIMEOUT_S, rate=RATE)
+    timeout = LOCAL_TIMEOUT_S if matrix.share_node(scan.source, scan.target) else TIMEOUT_S
+    operation = ops.port_scan(address=address, ports=port_ranges(scan.ports), timeout=timeout, rate=RATE)
     before = _controls_pass(clusters, matrix, scan.controls)
     result = run_operation(cluster, pod, operation, within=scan_timeout(len(scan.ports) or MAX_PORT, RATE))
     control = before and _controls_pass(clusters, matrix, scan.controls)
-    return replace(tcp_sweep(scan.source, scan.target, scan.ports, result), control=control)
+    return replace(tcp_sweep(scan.source, scan.target, scan.ports, result), control=control, limited_by=scan.limited_by)
 
 
 def _controls_pass(clusters: Clusters, matrix: FlowMatrix, controls: Sequence[FlowSpec]) -> bool:

@@ -5,7 +5,7 @@ and only where listeners may be opened.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from random import Random
 
@@ -18,6 +18,7 @@ from meshproof.probes.messages import BatchSpec, PortScanResult
 from meshproof.probes.observers.policy.endpoints import SCAN_SUFFIX
 from meshproof.probes.observers.policy.flows import PASSED, FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_agent, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
@@ -48,14 +49,15 @@ class SweepResults:
     gaps: tuple[Gap, ...] = ()
 
 
-def sweep_ports(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> SweepResults:
+def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> SweepResults:
     """Scan all region pairs concurrently, TCP first and then UDP."""
-    if width is SweepWidth.NONE:
+    if budget.width is SweepWidth.NONE:
         return SweepResults(())
-    tcp = () if width is SweepWidth.ALL else sample_ports(clusters, TCP_SAMPLE)
+    in_full = budget.width is SweepWidth.ALL
+    sample = sample_ports(clusters, TCP_SAMPLE)
     udp = sample_ports(clusters, UDP_SAMPLE)
-    rate = RATE if tcp else max(1, TRACKED_RATE // len(clusters.regions))  # a source scans all regions at once
-    ttl = scan_timeout(len(tcp) or MAX_PORT, rate)
+    rate = max(1, TRACKED_RATE // len(clusters.regions)) if in_full else RATE  # a source scans all regions at once
+    ttl = scan_timeout(MAX_PORT if in_full else len(sample), rate)
     pairs = list(_pairs(matrix))
     targets = {target for _, target in pairs if _may_listen(matrix.endpoints[target])}
     listeners = dict(clusters.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp, ttl)))
@@ -67,7 +69,11 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, width: SweepWidth) -> Sw
     sweeps: list[PortSweep] = []
 
     def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortSweep]:
-        return list(_sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners.get(pair[1], ())), rate=rate))
+        source, target = (matrix.endpoints[index].participant for index in pair)
+        limited_by = budget.reserve(source, target, rate=rate) if in_full else ""
+        tcp = () if in_full and not limited_by else sample
+        found = _sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners.get(pair[1], ())), rate=rate)
+        return [replace(sweep, limited_by=limited_by) for sweep in found]
 
     for (source, _target), result in clusters.each(pairs, lambda pair: matrix.region(pair[0]), run):
         if isinstance(result, ProbeError):

@@ -1,4 +1,4 @@
-"""Collect the fact families "idle" and "conntrack": probes that last through the run, and the nodes' state tables."""
+"""Collect the fact family "idle": probes that last through the run."""
 
 import time
 from datetime import timedelta
@@ -7,12 +7,11 @@ from operator import itemgetter
 
 from meshproof.analysis.reachability.performance import plan_pairs
 from meshproof.model.changes import Dependency
-from meshproof.model.facts import Conntrack, ConntrackTable, Gap, HeartbeatSample, IdleConnections, IdleSample, NodePair
+from meshproof.model.facts import HeartbeatSample, IdleConnections, IdleSample, NodePair
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
-from meshproof.probes.observers.observer import Phase, node_results, observer
+from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber, Results
 from meshproof.probes.runtime import ops
-from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
 from meshproof.probes.runtime.ops import Operation
@@ -29,7 +28,6 @@ MIN_LOST_BEATS = 4
 
 BEAT_BYTES = 2 * PACKET_BYTES
 AGENT_TIMEOUT = timedelta(seconds=20)
-SETTINGS = ("count", "max", "tcp_timeout_established", "tcp_loose")
 
 
 def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
@@ -96,24 +94,3 @@ def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
 
     planned = plan_pairs(prober.nodes())
     return prober.run("idle connections", planned + prober.between_hosts(planned), operations, AGENT_TIMEOUT)
-
-
-@observer("conntrack", phase=Phase.IMMEDIATE, depends_on=Dependency.NETWORK)
-def observe_conntrack(clusters: Clusters, probe_set: ProbeSet) -> Conntrack:
-    """Read the conntrack sysctls of every node through its host network probe pod."""
-    read = ops.read(files=[f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SETTINGS])
-    tables, untracked, gaps = [], 0, list(probe_set.gaps)
-    results = clusters.each(
-        probe_set.on_hosts(),
-        lambda pod: pod.region,
-        lambda cluster, pod: run_operation(cluster, pod, read, within=AGENT_TIMEOUT),
-    )
-    for pod, result in node_results(results, gaps, "conntrack"):
-        if not any(result["contents"]):
-            untracked += 1
-        elif not all(result["contents"]):
-            gaps.append(Gap.of_node(pod.region, pod.node, "conntrack", "some of its sysctls cannot be read"))
-        else:
-            entries, limit, timeout, loose = map(int, filter(None, result["contents"]))
-            tables.append(ConntrackTable(pod.region, pod.node, entries, limit, timeout, bool(loose)))
-    return Conntrack(tuple(tables), untracked, tuple(gaps))

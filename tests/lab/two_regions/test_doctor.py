@@ -53,7 +53,7 @@ def test_prediction_agrees_with_a_run(lab, attached, meshproof, tmp_path, capsys
             expected[row["id"]] = prediction["prediction"], prediction["reason"].partition(": ")[0]
             actual[row["id"]] = (row["verdict"], row["reason"].partition(": ")[0]) if skipped else ("tested", "")
     assert expected == actual
-    assert len(predicted) - len(expected) <= 3
+    assert len(predicted) - len(expected) <= 4
 
 
 @pytest.mark.parametrize(("host_network", "exit_code"), [(True, 0), (False, 11)])

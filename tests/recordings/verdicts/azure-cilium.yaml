@@ -94,7 +94,7 @@ NET-POD-017: met
 NET-POD-018: met
 NET-POD-019: met
 NET-POD-020: met
-NET-POD-021: met
+NET-POD-021: not-tested
 NET-POD-022: not-tested
 NET-POD-023: met
 NET-POL-001: met

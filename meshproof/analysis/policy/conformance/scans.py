@@ -122,16 +122,22 @@ def ingress_coverage(
         covered[scan.target] = len(scan.ports) - len(unsent.union(scan.sweep.undecided))
         if unsent:
             remarks.append(f"policy denies the scanning pod in {scan.source.region} TCP {_format_ports(unsent)}")
-    if sampled := [describe_participant(scan.target) for scan in scans if scan.sweep.ports]:
-        remarks.append(
-            f"the ports of {format_list(sampled)} were sampled: a full scan needs --port-scan ingress and a probe pod "
-            "on the same node"
-        )
+    remarks += sampling_remarks(scans)
     if filtered := [describe_participant(scan.target) for scan in scans if scan.filter_resets]:
         remarks.append(f"a filter resets connections to {format_list(filtered)}, so only listening ports can be found")
     pods_by_count = grouped((count, (pod.region, pod.name)) for pod, count in covered.items())
     phrases = [_describe_count(count, len(set(pods))) for count, pods in sorted(pods_by_count.items())]
     return format_list(phrases), list(dict.fromkeys(remarks))
+
+
+def sampling_remarks(scans: Iterable[Scan]) -> list[str]:
+    """Return a remark for each reason why scans were limited to a sample."""
+    limited = grouped((scan.sweep.limited_by, describe_participant(scan.target)) for scan in scans)
+    return [
+        f"the ports of {format_list(dict.fromkeys(pods))} were sampled: {reason}"
+        for reason, pods in limited.items()
+        if reason
+    ]
 
 
 def _describe_count(ports: int, pods: int) -> str:

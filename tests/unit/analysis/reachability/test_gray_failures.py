@@ -30,6 +30,7 @@ from meshproof.model.facts import (
     RttSample,
     ThroughputSample,
 )
+from meshproof.model.facts.quality import DataPlane
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.statistics import binomial_tail, upper_bound
@@ -366,3 +367,23 @@ def test_pmtu_discovery_between_nodes_is_a_remark():
     verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts((exchange,)))
     assert verdict.outcome is MET
     assert verdict.warnings == (f"connections to {B}/db-0 rely on PMTU discovery, which found 1400 bytes",)
+
+
+@pytest.mark.parametrize(
+    ("plane", "bpf_map", "outcome", "text"),
+    [
+        (DataPlane.CILIUM, (53, 100, 8000), MET, "cilium_ct4_global at most 53.0% full"),
+        (DataPlane.CILIUM, (99, 100, 8000), VIOLATED, "99 of 100 entries of cilium_ct4_global"),
+        (DataPlane.CILIUM, (1, 100, 600), VIOLATED, "cilium_ct4_global is 600 s"),
+        (DataPlane.CILIUM, None, Outcome.NOT_TESTED, "only netfilter's"),
+        (DataPlane.CALICO_EBPF, None, Outcome.NOT_TESTED, "only netfilter's"),
+        (DataPlane.UNKNOWN, None, MET, "nf_conntrack at most 1.0% full"),
+    ],
+)
+def test_conntrack_judges_the_table_in_use(plane, bpf_map, outcome, text):
+    tables = [ConntrackTable(*X, 1, 100, 86400, True)]
+    if bpf_map:
+        tables.append(ConntrackTable(*X, *bpf_map, True, "ct4_global"))
+    verdict = test_conntrack_outlasts_keepalive(PLAN, Conntrack(tuple(tables), data_planes=((*X, plane),)))
+    assert verdict.outcome is outcome
+    assert text in verdict.observed

@@ -12,11 +12,14 @@ import pytest
 
 from meshproof.analysis.parsers import cilium as parsers
 from meshproof.analysis.parsers.kvstoremesh import parse_troubleshoot
+from meshproof.kube.errors import ExecFailed
 from meshproof.lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
 from meshproof.lab.cilium.dbg.command import CliRequest, run_command
 from meshproof.lab.cilium.etcd import EtcdClient
 from meshproof.lab.cilium.remote import KvstoreAccess
 from meshproof.lab.cilium.state import NodeHealth
+from meshproof.probes.observers.cilium.api import CliOutput
+from meshproof.probes.observers.reachability.conntrack import CILIUM_COMMANDS, cilium_tables
 from tests.cases.real_cilium.test_cluster_mesh import captured
 from tests.unit.analysis.parsers.test_cilium_output import SAMPLES
 from tests.unit.lab.cilium.sample_state import EAST, NORTH, WEST, agent_state
@@ -145,3 +148,21 @@ def test_rejects_unknown_command():
     reply = run("cilium-dbg bpf nothing list")
     assert (reply.code, reply.out) == (1, "")
     assert "node list" in reply.err
+
+
+def connection_maps(state, **texts):
+    texts = {name: run(line, state).out for name, line in CILIUM_COMMANDS.items()} | texts
+    tables = cilium_tables(EAST, "node", {name: CliOutput(0, text, "") for name, text in texts.items()})
+    return [(each.name, each.entries, each.limit, each.timeout) for each in tables]
+
+
+def test_connection_maps_are_read():
+    state = replace(STATE, connections=1 << 17, settings={"bpf-ct-timeout-service-tcp": "1h0m0s"})
+    assert connection_maps(state) == [("cilium_ct4_global", 131072, 524288, 3600)]
+    real = connection_maps(state, status=captured("status.json"), service_timeout="8e+12\n")
+    assert real == [("cilium_ct4_global", 55424, 221697, 8000)]
+
+
+def test_a_connection_map_without_a_metric_is_not_taken_for_empty():
+    with pytest.raises(ExecFailed, match="does not report"):
+        connection_maps(STATE)

@@ -10,11 +10,13 @@ import pytest
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.model.facts import Inventory, PeerKind, ProbeProtocol, ReachabilityMatrix
+from meshproof.model.facts.policy import SweepWidth
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.enforcement import merge_families, probe_ipv6
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.pods import PolicyPod
+from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.observers.reachability.matrix import observe_reachability
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -158,7 +160,9 @@ def enforcement(mesh, router, *extra_rules):
     )
     endpoints = (to_flow_endpoint(PolicyPod(pod, each.kind, each.role, each.listening)) for pod, each in PODS.items())
     matrix = FlowMatrix(PLAN.policy, False, tuple(endpoints))
-    return merge_families(world.enforcement(), probe_ipv6(mesh, matrix, POLICIES))
+    return merge_families(
+        world.enforcement(), probe_ipv6(mesh, matrix, POLICIES, ScanBudget(SweepWidth(mesh.port_scan_width)))
+    )
 
 
 def policy_for_both_families(region):

@@ -32,7 +32,11 @@ def ingress(facts, policies=None):
     ("facts", "coverage", "remark"),
     [
         (scanned(), "a scan of all 65,535 TCP ports of 3 pods conform", ""),
-        (scanned(ports=(7, 9)), " 2 of 65,535 TCP ports of 1 pod and all 65,535 TCP ports of 2 pods", "were sampled"),
+        (
+            scanned(ports=(7, 9), limited_by="no room"),
+            " 2 of 65,535 TCP ports of 1 pod and all 65,535 TCP ports of 2 pods",
+            "were sampled: no room",
+        ),
         (world.enforcement(), "probes to selected ports conform", "no port scan"),
     ],
 )

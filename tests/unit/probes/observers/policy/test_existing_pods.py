@@ -6,11 +6,14 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.model.facts import FlowTrial, IcmpMessage, Participant, PeerKind, Policies, ProbeOutcome
+from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.facts.quality import DataPlane
 from meshproof.probes.observers.policy import existing_pods, ingress_scan
 from meshproof.probes.observers.policy.endpoints import as_policy_pod, to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, TrialBatch
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.pods import ports_to_probe
+from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.conformance.policy_world import EAST, INTENT, PLAN, SQL, address
@@ -56,9 +59,10 @@ def use(monkeypatch):
 
         for module in (existing_pods, ingress_scan):
             monkeypatch.setattr(module, "quick_probe", quick_probe)
-        clusters = SimpleNamespace(fleet=FLEET, regions=(EAST,), port_scan_width=width)
+        clusters = SimpleNamespace(fleet=FLEET, regions=(EAST,))
+        budget = ScanBudget(SweepWidth(width), {(EAST, node): DataPlane.NETFILTER for node in NODES})
         matrix = FlowMatrix(INTENT, services_routed=False, endpoints=endpoints)
-        return existing_pods.use_existing_pods(clusters, probe_set, matrix, policies or world.policies())
+        return existing_pods.use_existing_pods(clusters, probe_set, matrix, policies or world.policies(), budget)
 
     return run
 

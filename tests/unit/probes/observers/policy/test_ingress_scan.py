@@ -8,9 +8,11 @@ import pytest
 
 from meshproof.model.facts import Participant, PeerKind, ProbeOutcome
 from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.facts.quality import DataPlane
 from meshproof.probes.observers.policy import ingress_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from tests.unit.probes.observers.policy.test_port_scan import POLICY
 
 
@@ -30,7 +32,7 @@ MATRIX = FlowMatrix(POLICY, services_routed=False, endpoints=ENDPOINTS)
 
 @pytest.fixture
 def scan(monkeypatch):
-    def run(width, controls=()):
+    def run(width, controls=(), second=DataPlane.NETFILTER):
         outcomes = iter(controls)
 
         def probe_flows(_clusters, endpoints, flows):
@@ -42,7 +44,8 @@ def scan(monkeypatch):
         monkeypatch.setattr(ingress_scan, "await_flows", Mock())
         monkeypatch.setattr(ingress_scan, "probe_flows", probe_flows)
         clusters = Mock(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
-        return ingress_scan.scan_ingress(clusters, MATRIX, width, ingress_scan.no_role_sources(MATRIX)).sweeps
+        budget = ScanBudget(width, {("east", "n1"): DataPlane.NETFILTER, ("east", "n2"): second})
+        return ingress_scan.scan_ingress(clusters, MATRIX, budget, ingress_scan.no_role_sources(MATRIX)).sweeps
 
     return run
 
@@ -62,6 +65,12 @@ def test_sources_and_widths(scan, width, expected):
 @pytest.mark.parametrize("controls", [[ProbeOutcome.DROPPED], [ProbeOutcome.OPEN, ProbeOutcome.DROPPED]])
 def test_controls_must_pass_before_and_after(scan, controls):
     assert [each.control for each in scan(SweepWidth.INGRESS, controls)] == [False, True, True]
+
+
+def test_each_node_is_scanned_as_its_data_plane_allows(scan):
+    full, _, sampled = scan(SweepWidth.AUTO, second=DataPlane.CILIUM)
+    assert (full.ports, len(sampled.ports)) == ((), 1500)
+    assert "Cilium" in sampled.limited_by
 
 
 def test_a_scanning_pod_adds_no_flow_to_the_matrix():

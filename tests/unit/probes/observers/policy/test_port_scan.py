@@ -12,6 +12,7 @@ from meshproof.probes.observers.policy import port_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
+from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime.agent_client import AgentRun
 from meshproof.probes.runtime.probe_pods import ProbePod
 
@@ -28,7 +29,7 @@ def database_pod(region, address):
 def scan(monkeypatch):
     """Return a function that scans two regions with the given UDP listeners and probe outcome."""
 
-    def run(listeners, outcome):
+    def run(listeners, outcome, width=SweepWidth.SAMPLE):
         def run_agent(_cluster, _namespace, _pod, operations, **_):
             count = len(operations[1]["batches"][0]["targets"])
             batch = {"count": count, "columns": {"outcome": {"values": [outcome], "index": None}}}
@@ -37,9 +38,13 @@ def scan(monkeypatch):
 
         monkeypatch.setattr(port_scan, "_listen_udp", lambda *_: listeners)
         monkeypatch.setattr(port_scan, "run_agent", run_agent)
-        mesh = SimpleNamespace(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
+        mesh = SimpleNamespace(
+            run_id="run",
+            regions=("east", "west"),
+            each=lambda items, _, work: [(item, work(None, item)) for item in items],
+        )
         endpoints = database_pod("east", "10.1.0.1"), database_pod("west", "10.2.0.1")
-        return sweep_ports(mesh, FlowMatrix(POLICY, services_routed=False, endpoints=endpoints), SweepWidth.SAMPLE)
+        return sweep_ports(mesh, FlowMatrix(POLICY, services_routed=False, endpoints=endpoints), ScanBudget(width))
 
     return run
 
@@ -60,3 +65,7 @@ def test_classifies_udp_outcomes(scan, outcome, reached, undecided):
         (reached, undecided)
     }
     assert not result.gaps
+
+
+def test_a_full_scan_between_regions_needs_known_room(scan):
+    assert all(each.ports and each.limited_by for each in scan((7,), "dropped", SweepWidth.ALL).sweeps)

@@ -1,0 +1,116 @@
+"""Decide which port scans may cover all ports without filling a node's connection table.
+
+Between two pods of one node, netfilter drops a denied SYN before it confirms the conntrack entry. Every other scan can
+leave an entry per port. A full netfilter table drops new connections, and a full BPF map evicts established ones.
+"""
+
+import threading
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from meshproof.model.facts import Conntrack, ConntrackTable, Gap, Participant, Policies
+from meshproof.model.facts.policy import INGRESS_SCANS, SweepWidth
+from meshproof.model.facts.quality import MAX_TABLE_USE, DataPlane
+from meshproof.model.formatting import NodeKey
+from meshproof.model.values import LAST_PORT
+from meshproof.probes.observers.data_plane import read_data_planes
+from meshproof.probes.observers.reachability.conntrack import observe_conntrack
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.probe_pods import ProbeSet
+
+SYN_SENT_TIMEOUT_S = 120
+"""How long netfilter tracks an unanswered SYN by default. Cilium keeps it until its next garbage collection."""
+
+
+@dataclass
+class ScanBudget:
+    """The room for the scans of one observation. Thread-safe.
+
+    Attributes:
+        conntrack: the tables before the first scan.
+        logging_regions: those with a policy that logs packets.
+        rounds: how often the run may have scanned, including this time. Cilium's count can predate the earlier scans.
+        gaps: failed requests, which may have narrowed a scan.
+    """
+
+    width: SweepWidth
+    data_planes: Mapping[NodeKey, DataPlane] = field(default_factory=dict)
+    conntrack: Conntrack = field(default_factory=Conntrack)
+    logging_regions: Collection[str] = ()
+    rounds: int = 1
+    gaps: tuple[Gap, ...] = ()
+    _reserved: Counter[ConntrackTable] = field(default_factory=Counter, init=False)
+    _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
+
+    def local_objection(self, node: NodeKey, *, rate: int) -> str:
+        """Return what `reserve` would for two pods of a node, without reserving."""
+        return self._objection(node, node, rate)
+
+    def reserve(self, source: Participant, target: Participant, *, rate: int) -> str:
+        """Reserve room for a full scan at `rate` ports per second. Return "", or why the ports must be sampled."""
+        ends = (source.region, source.node), (target.region, target.node)
+        with self._lock:
+            if not (objection := self._objection(*ends, rate)):
+                self._reserved += self._entries(*ends, rate)
+            return objection
+
+    def _objection(self, source: NodeKey, target: NodeKey, rate: int) -> str:
+        if self.width in (SweepWidth.NONE, SweepWidth.SAMPLE):
+            return f"the run has --port-scan {self.width.value}"
+        if self.width is SweepWidth.AUTO and target[0] in self.logging_regions:
+            return "a policy logs packets, so a full scan needs --port-scan ingress"
+        if self._is_untracked(source, target):
+            return ""
+        if self.width is SweepWidth.AUTO:
+            plane = self._plane(source).value
+            return f"{plane} may track denied packets, so a full scan needs --port-scan ingress and known room"
+        for node in (source, target):
+            if not self._is_room_known(node):
+                return f"the room in the connection table of {self._plane(node).value} is unknown (see NET-POD-021)"
+        for table, entries in self._entries(source, target, rate).items():
+            total = table.entries + (self._reserved[table] + entries) * self.rounds
+            if total > MAX_TABLE_USE * table.limit:
+                return f"a full scan could bring {table.name} to {total:,} of {table.limit:,} entries"
+        return ""
+
+    def _plane(self, node: NodeKey) -> DataPlane:
+        return self.data_planes.get(node, DataPlane.UNKNOWN)
+
+    def _is_untracked(self, source: NodeKey, target: NodeKey) -> bool:
+        return source == target and self._plane(source) is DataPlane.NETFILTER
+
+    def _tables(self, node: NodeKey) -> list[ConntrackTable]:
+        return [each for each in self.conntrack.tables if (each.region, each.node) == node and each.tracks_tcp]
+
+    def _is_room_known(self, node: NodeKey) -> bool:
+        has_gap = any((gap.region, gap.node) == node for gap in self.conntrack.gaps)
+        return not has_gap and any(table.data_plane is self._plane(node) for table in self._tables(node))
+
+    def _entries(self, source: NodeKey, target: NodeKey, rate: int) -> Counter[ConntrackTable]:
+        """Return the most that a full scan adds. Cilium tracks each end separately, even on one node."""
+        entries = Counter[ConntrackTable]()
+        if not self._is_untracked(source, target):
+            for table in (*self._tables(source), *self._tables(target)):
+                if table.bpf_map:
+                    entries[table] += LAST_PORT
+                else:
+                    entries[table] = min(LAST_PORT, rate * SYN_SENT_TIMEOUT_S)
+        return entries
+
+
+def read_scan_budget(clusters: Clusters, probe_set: ProbeSet, policies: Policies) -> ScanBudget:
+    """Read what the run's `--port-scan` depends on. What cannot be read is unknown, and leads to a sample."""
+    width = SweepWidth(clusters.port_scan_width)
+    if width in (SweepWidth.NONE, SweepWidth.SAMPLE):
+        return ScanBudget(width)
+    gaps: list[Gap] = []
+    planes = clusters.observe_regions(read_data_planes, gaps, "the nodes' data planes", (INGRESS_SCANS,))
+    return ScanBudget(
+        width=width,
+        data_planes={(region, node): plane for region, nodes in planes.items() for node, plane in nodes.items()},
+        conntrack=Conntrack() if width is SweepWidth.AUTO else observe_conntrack(clusters, probe_set),
+        logging_regions={each.region for each in policies.objects if '"action": "Log"' in each.document},
+        rounds=clusters.repetition + 1,
+        gaps=tuple(gaps),
+    )
