@@ -144,12 +144,11 @@ def check_namespaces(clusters: Clusters, cluster: Cluster) -> None:
                 f"a run does not copy Secrets; apply `meshproof rbac`, then create {', '.join(secrets)} there"
             )
     labels = dict(fleet.pod_settings.labels)
-    if labels:
-        pod_selectors(cluster, fleet.probe_namespace).refuse(labels)
+    selectors = cache(partial(pod_selectors, cluster))
+    selectors(fleet.probe_namespace).refuse(labels)  # a PodDisruptionBudget may select every pod
     if policy is None or Capability.POLICY not in fleet.capabilities:
         return
     _check_client_account(fleet, cluster)
-    selectors = cache(partial(pod_selectors, cluster))
     for role in policy.roles:
         if role.name == CLIENT:
             selectors(client_namespace(fleet, cluster.region)).refuse(labels | role.labels)

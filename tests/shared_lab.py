@@ -32,6 +32,7 @@ class LabSpec:
     regions: int = 3
     database: bool = False
     until: str = "workloads"
+    nodes: int = 2
 
     @contextmanager
     def start(self):
@@ -46,10 +47,13 @@ class LabSpec:
 
         for lab in map(state.find_lab, filter(None, os.environ.get(RUNNING_LABS, "").split(","))):
             topology, until = LabAccess(lab).topology, KubeadmSettings.read(lab.folder).until
-            if self == LabSpec(topology.profile, len(topology.regions), topology.database, until):
+            nodes = len(topology.regions[0].nodes)
+            if self == LabSpec(topology.profile, len(topology.regions), topology.database, until, nodes):
                 yield lab
                 return
-        topology = TOPOLOGIES[self.profile](f"shared-{os.getpid()}", regions=self.regions, database=self.database)
+        topology = TOPOLOGIES[self.profile](
+            f"shared-{os.getpid()}", regions=self.regions, nodes=self.nodes, database=self.database
+        )
         with mock.patch.dict(os.environ, PATH=os.environ[LAB_PATH]):
             lab = launch(topology, state.claim(topology.name), progress=NoProgress(), until=InstallStage(self.until))
         try:

@@ -8,7 +8,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.model.plan import DatabasePlan
 
 STATEFUL_SET = "StatefulSet"
-STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet")
+STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet", "PodTemplate")
 """Init jobs and clients often have the database's labels."""
 
 

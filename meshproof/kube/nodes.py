@@ -22,6 +22,11 @@ def is_leaving(node: KubeObject) -> bool:
     return bool(node["metadata"].get("deletionTimestamp")) or any(taint["key"] in SCALE_DOWN_TAINTS for taint in taints)
 
 
+def is_cordoned(node: KubeObject) -> bool:
+    """Return whether a drain or an autoscaler has closed the node to new pods."""
+    return bool((node.get("spec") or {}).get("unschedulable")) or is_leaving(node)
+
+
 def is_unreachable(node: KubeObject) -> bool:
     """Return whether the node's kubelet has posted its status, and has then stopped doing so."""
     conditions = (node.get("status") or {}).get("conditions") or ()

@@ -16,6 +16,9 @@ NO_SIDECAR_LABELS = {
 }
 NO_SIDECAR_ANNOTATIONS = {"linkerd.io/inject": "disabled", "consul.hashicorp.com/connect-inject": "false"}
 
+# Cluster Autoscaler keeps the node of a pod whose kind of controller it does not know.
+SAFE_TO_EVICT = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
+
 # The first match applies. Webhooks and admission policies come first, because the rest of their message is free text.
 _REMEDIES = {
     r"failed calling webhook": "repair that webhook, or exempt the namespace from it",
@@ -54,7 +57,7 @@ def with_settings(pod: KubeObject, settings: PodSettings) -> KubeObject:
     """Return a Pod or pod template with the settings and the sidecar opt-outs. Its own labels take precedence."""
     metadata, spec = dict(pod["metadata"]), dict(pod["spec"])
     metadata["labels"] = dict(settings.labels) | NO_SIDECAR_LABELS | metadata.get("labels", {})
-    metadata["annotations"] = NO_SIDECAR_ANNOTATIONS | metadata.get("annotations", {})
+    metadata["annotations"] = NO_SIDECAR_ANNOTATIONS | SAFE_TO_EVICT | metadata.get("annotations", {})
     if settings.pull_secrets:
         names = [*(each["name"] for each in spec.get("imagePullSecrets", ())), *settings.pull_secrets]
         spec["imagePullSecrets"] = [{"name": name} for name in dict.fromkeys(names)]

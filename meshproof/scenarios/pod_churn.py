@@ -23,7 +23,6 @@ from meshproof.analysis.routing.convergence import (
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import DeadlineExceeded
 from meshproof.kube.labels import RUN, churn_prefix
-from meshproof.kube.pods import explained_refusal
 from meshproof.model.facts import Addressing, Gap
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
@@ -142,8 +141,9 @@ class PodChurn:
         if address is not None:
             manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
-        with explained_refusal(manifest):
-            self._clusters.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
+        cluster = self._clusters.cluster(region)
+        deploy.require_undrained(cluster, self._probe_set, node)
+        deploy.PodBatch(self._clusters, self._probe_set).create(cluster, manifest)
         probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
         self._started[name] = deploy.wait_ready(self._clusters, probe_set).pods[0]
         return self._started[name]

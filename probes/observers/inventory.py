@@ -1,7 +1,7 @@
 """List the nodes, pods and Services of every cluster through the Kubernetes API."""
 
 import socket
-from datetime import datetime
+from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
 from meshproof.analysis.scope import restrict_inventory
@@ -9,7 +9,7 @@ from meshproof.analysis.underlay.nodes import CLUSTERMESH_SERVICE
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.nodes import excluding_label, is_leaving, is_new
+from meshproof.kube.nodes import excluding_label, is_cordoned, is_leaving, is_new
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import RegionPlan
@@ -24,6 +24,7 @@ TERMINAL_PHASES = ("Succeeded", "Failed")
 KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io/", "io.cilium.")
 """Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
 
+NO_ROOM, CORDONED = "no room for a probe pod", "cordoned"
 
 _RULES = [RbacRule("list", "", kind, None, "for the inventory") for kind in ("nodes", "pods", "services")]
 
@@ -52,7 +53,7 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
             node,
             reason,
             runs_database=(node.region, node.name) in hosts,
-            full=(node.region, node.name) in probe_set.full_nodes,
+            full=reason in (NO_ROOM, CORDONED),
         )
         for item, node in nodes
         if (reason := exclusion_reason(clusters.fleet.plan.region(node.region), item, probe_set))
@@ -74,15 +75,19 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
-    """Return why a node is not verified: a label, lack of room, or "autoscaling" if it is joining or leaving."""
-    if (region.name, node["metadata"]["name"]) in probe_set.full_nodes:
-        return "no room for a probe pod"
-    if (label := excluding_label(node, region.exclude_nodes)) or not region.max_node_count:
+    """Return why a node is not verified: a label, lack of room, a cordon, or "autoscaling" if it joins or leaves."""
+    key = region.name, node["metadata"]["name"]
+    if key in probe_set.full_nodes:
+        return NO_ROOM
+    if label := excluding_label(node, region.exclude_nodes):
         return label
-    if any((pod.region, pod.node) == (region.name, node["metadata"]["name"]) for pod in probe_set.pods):
+    if any(pod.node_key == key for pod in probe_set.pods):
         return None
-    deployed = datetime.fromisoformat(probe_set.expires) - probe_set.ttl
-    return "autoscaling" if is_leaving(node) or is_new(node, deployed) else None
+    if region.max_node_count:
+        deployed = datetime.fromisoformat(probe_set.expires) - probe_set.ttl if probe_set.expires else datetime.now(UTC)
+        if is_leaving(node) or is_new(node, deployed):
+            return "autoscaling"
+    return CORDONED if probe_set.pods and is_cordoned(node) and is_ready(node) else None
 
 
 def read_node(region: str, node: KubeObject) -> Node:

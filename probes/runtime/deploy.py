@@ -1,12 +1,12 @@
 """Create probe pods, start their listeners and delete them, including those left by a crashed run.
 
-Every pod has the labels `meshproof/owned=true` and `meshproof/run`, and the annotation `meshproof/expires`. Pods
-exit when they expire, and the next run deletes them. Pods without the ownership label are never deleted.
+Every pod has the labels `meshproof/owned=true` and `meshproof/run`, and the annotation `meshproof/expires`. When
+they expire, Kubernetes deletes them with their owner. Pods without the ownership label are never deleted.
 """
 
 import hashlib
 import re
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -14,15 +14,18 @@ from functools import partial
 from http import HTTPStatus
 from ipaddress import IPv4Address, IPv6Address
 from itertools import chain
+from threading import Lock
 from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import list_database_pods
 from meshproof.kube.errors import ApiError, NodeFull, PodGone, ProbeError, suppress_status
 from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
-from meshproof.kube.nodes import is_leaving, is_new, list_nodes
+from meshproof.kube.nodes import is_cordoned, is_leaving, is_new, list_nodes
+from meshproof.kube.owners import delete_owner, ensure_owner
 from meshproof.kube.pods import explained_refusal, pull_failure, with_settings
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
@@ -103,7 +106,9 @@ def create_probe_pods(
     planned: list[ProbePod] = []
     created_namespaces = []
     for region, prepared in clusters.observe_regions(
-        lambda cluster: prepare_cluster(clusters.fleet, cluster), gaps, "probe pods"
+        lambda cluster: prepare_cluster(clusters.fleet, cluster, partial(_database_nodes, clusters.fleet, cluster)),
+        gaps,
+        "probe pods",
     ).items():
         if prepared.namespace_created:
             created_namespaces.append(region)
@@ -131,10 +136,11 @@ def create_probe_pods(
 
 def create_pods(clusters: Clusters, probe_set: ProbeSet, ttl: timedelta) -> ProbeSet:
     """Create those pods of a set that are not ready. One that is refused becomes a gap."""
+    batch = PodBatch(clusters, probe_set)
 
     def create_pod(cluster: Cluster, pod: ProbePod) -> None:
         if not pod.ready:
-            create(cluster, pod, pod_manifest(clusters.fleet, pod, probe_set.run, probe_set.expires, ttl))
+            batch.create(cluster, pod_manifest(clusters.fleet, pod, probe_set.run, probe_set.expires, ttl))
 
     errors = clusters.each(probe_set.pods, lambda pod: pod.region, create_pod)
     created = tuple(pod for pod, error in errors if error is None)
@@ -212,6 +218,7 @@ def remove(clusters: Clusters, probe_set: ProbeSet) -> None:
             pods = cluster.items(_pods_path(namespace), labelSelector=selector)
             paths = [_pod_path(namespace, pod["metadata"]["name"]) for pod in pods]
             map_concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths, limit=IDLE_CONNECTIONS)
+            delete_owner(cluster, namespace, probe_set.run)
         if cluster.region in probe_set.created_namespaces:
             release_namespace(cluster, probe_set.namespace)
 
@@ -360,18 +367,41 @@ class PreparedCluster:
     to_enter: set[str]
 
 
-def prepare_cluster(fleet: Fleet, cluster: Cluster) -> PreparedCluster:
-    """Select the nodes, and create the probe namespace if necessary. Raises ProbeError."""
+def prepare_cluster(fleet: Fleet, cluster: Cluster, needed: Callable[[], Collection[str]]) -> PreparedCluster:
+    """Select the nodes, and create the probe namespace if necessary. Raises ProbeError.
+
+    A cordoned node is selected only if `needed` returns its name, or if the cluster has no other.
+    """
     nodes: list[str] = []
+    cordoned: set[str] = set()
     unready: list[str] = []
     region = fleet.plan.region(cluster.region)
     for node in list_nodes(cluster, region.exclude_nodes):
         if region.max_node_count and (is_leaving(node) or (is_new(node, datetime.now(UTC)) and not is_ready(node))):
             continue
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
+        if is_cordoned(node):
+            cordoned.add(node["metadata"]["name"])
+    if cordoned and not cordoned.issuperset(nodes):
+        vacated = cordoned.difference(needed())
+        nodes = [name for name in nodes if name not in vacated]
     to_enter = nodes_to_enter(fleet, cluster)
     gaps = (unready_node_gap(region.name, name) for name in sorted(unready))
     return PreparedCluster(tuple(sorted(nodes)), tuple(gaps), ensure_namespace(fleet, cluster), to_enter)
+
+
+def _database_nodes(fleet: Fleet, cluster: Cluster) -> set[str]:
+    pods = list_database_pods(cluster, fleet.plan.database) if fleet.plan.database else []
+    return {pod["spec"].get("nodeName", "") for pod in pods if not pod["metadata"].get("deletionTimestamp")}
+
+
+def require_undrained(cluster: Cluster, probe_set: ProbeSet, node: str) -> None:
+    """Raise PodGone if a drain has evicted the node's probe pod. A test pod would ignore the cordon, as it is bound."""
+    if not any(each["metadata"]["name"] == node and is_cordoned(each) for each in list_nodes(cluster)):
+        return
+    pods = cluster.items(_pods_path(probe_set.namespace), labelSelector=f"{RUN}={probe_set.run},{ROLE}=pod")
+    if not any(pod["spec"]["nodeName"] == node and not pod["metadata"].get("deletionTimestamp") for pod in pods):
+        raise PodGone(f"node {node} has been drained")
 
 
 def unready_node_gap(region: str, node: str) -> Gap:
@@ -393,15 +423,32 @@ def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, m
         yield ProbePod(region, node, namespace, pod_name(run, node, "client"), on_host=False, client_only=True)
 
 
-def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
-    """Create a pod and return the API object. Raises AdmissionError or ApiError."""
+class PodBatch:
+    """Creates pods that belong to the run of a probe set, and looks up what they share only once. Thread-safe."""
 
-    def transient(error: BaseException) -> bool:
-        return isinstance(error, ApiError) and bool(_TRANSIENT_REFUSAL.search(error.reason))
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
+        self._probe_set = probe_set
+        self._locks = {region: Lock() for region in clusters.regions}
+        self._owners: dict[tuple[str, str], KubeObject] = {}
 
-    create = partial(cluster.create, _pods_path(pod.namespace), manifest)
-    with explained_refusal(manifest):
-        return poll(create, until=lambda _: True, within=SERVICE_ACCOUNT_TIMEOUT, wait=0.2, transient=transient)
+    def create(self, cluster: Cluster, manifest: KubeObject) -> KubeObject:
+        """Create a Pod and return the API object. Raises AdmissionError or ApiError."""
+
+        def transient(error: BaseException) -> bool:
+            return isinstance(error, ApiError) and bool(_TRANSIENT_REFUSAL.search(error.reason))
+
+        def create() -> KubeObject:
+            return cluster.create(_pods_path(manifest["metadata"]["namespace"]), self._completed(cluster, manifest))
+
+        with explained_refusal(manifest):
+            return poll(create, until=lambda _: True, within=SERVICE_ACCOUNT_TIMEOUT, wait=0.2, transient=transient)
+
+    def _completed(self, cluster: Cluster, pod: KubeObject) -> KubeObject:
+        key = cluster.region, pod["metadata"]["namespace"]
+        with self._locks[cluster.region]:
+            if key not in self._owners:
+                self._owners[key] = ensure_owner(cluster, pod, self._probe_set.run, self._probe_set.ttl)
+        return pod | {"metadata": pod["metadata"] | {"ownerReferences": [self._owners[key]]}}
 
 
 def owned_service(pod: KubeObject, name: str, spec: KubeObject, **annotations: str) -> KubeObject:

@@ -150,8 +150,7 @@ def run_roles(scope: RbacScope) -> Iterator[FeatureRole]:
     yield FeatureRole("verifier", (*BASE_RULES, *VIEW_RULES))
     if scope.has(Capability.PROBE_PODS):
         quotas = RbacRule("list", "", "resourcequotas", namespace, "to check that all probe pods fit", optional=True)
-        selectors = selector_rules(namespace) if fleet.pod_settings.labels else ()
-        yield FeatureRole("prober", (*probe_rules(namespace), *selectors, quotas))
+        yield FeatureRole("prober", (*probe_rules(namespace), *selector_rules(namespace), quotas))
         if (clients := client_namespace(fleet, scope.region)) != namespace:
             yield FeatureRole("client-prober", probe_rules(clients) + selector_rules(clients))
     if scope.has(Capability.DISRUPTION):
@@ -248,7 +247,10 @@ def selector_rules(namespace: str) -> tuple[RbacRule, ...]:
 def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to manage probe pods and exec into them. `BASE_RULES` has `list`."""
     pods = _allow("create delete get watch", "", "pods", namespace, "to start, watch and remove probe pods")
-    return pods + _exec_rules(namespace, "to run the agent in a probe pod")
+    purpose = "for the owner with which Kubernetes deletes the probe pods of a killed run"
+    owners = _allow("create delete get", "batch", "jobs", namespace, purpose)
+    owners += _allow("create get", "", "podtemplates", namespace, purpose)
+    return pods + owners + _exec_rules(namespace, "to run the agent in a probe pod")
 
 
 def _exec_rules(namespace: str, purpose: str) -> tuple[RbacRule, ...]:

@@ -31,7 +31,7 @@ class _Placement:
 def replace_lost_pods(
     clusters: Clusters, probe_set: ProbeSet, *, redeploy: bool = False, avoid: Container[str] = ()
 ) -> ProbeSet:
-    """Return the set with a successor for each lost pod, and without the nodes that are gone.
+    """Return the set with a successor for each lost pod, and without the nodes that are gone or drained.
 
     A successor that does not start becomes a gap. A cluster that cannot be read keeps its pods.
 
@@ -66,9 +66,11 @@ def intact_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> list[Pro
 
 def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: bool, avoid: Container[str]) -> _Placement:
     region = cluster.region
-    prepared = deploy.prepare_cluster(fleet, cluster)
     listed = _list_probe_pods(fleet, probe_set, cluster)
     intact = [pod for pod in probe_set.pods if pod.region == region and _is_intact(pod, listed.get(pod.name))]
+    lost = {pod.node for pod in probe_set.pods if pod.region == region and pod not in intact}
+    # A cordoned node keeps its pods until the first is evicted, and gets no successor.
+    prepared = deploy.prepare_cluster(fleet, cluster, needed=lambda: {pod.node for pod in intact} - lost)
     placement = _Placement(gaps=list(prepared.gaps))
     for node in prepared.nodes:
         if (region, node) in probe_set.full_nodes or node in avoid:

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
+from meshproof.kube.owners import delete_owner
 from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError
@@ -30,6 +31,8 @@ class DeleteProbePods:
             ]
             for pod in pods:
                 api.delete(f"{pods_path(pod['namespace'])}/{pod['name']}")
+            for namespace in {pod["namespace"] for pod in pods}:
+                delete_owner(api, namespace, self.run)
         return f"{self.region}: {len(pods)} probe pods deleted"
 
     def _covers(self, run: str) -> bool:

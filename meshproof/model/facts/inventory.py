@@ -32,13 +32,13 @@ class Node:
 
 @dataclass(frozen=True)
 class ExcludedNode:
-    """A node that is not verified. `reason` is the label that excludes it, "autoscaling", or lack of room."""
+    """A node that is not verified. `reason` is the excluding label, "autoscaling", "cordoned" or lack of room."""
 
     node: Node
     reason: str
     runs_database: bool = False
     full: bool = False
-    """It is one of the planned nodes, but has no room for a probe pod."""
+    """It is one of the planned nodes, but takes no probe pod: it has no room, or is cordoned."""
 
 
 @dataclass(frozen=True)
@@ -103,7 +103,7 @@ class Inventory(FactFamily):
 
     @property
     def counted_nodes(self) -> tuple[Node, ...]:
-        """The nodes that `node_count` refers to: the verified ones, and those without room for a probe pod."""
+        """The nodes that `node_count` refers to: the verified ones, and those that take no probe pod."""
         return (*self.nodes, *(each.node for each in self.excluded_nodes if each.full))
 
     @property

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from meshproof.analysis.watch.loss import Interval
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.nodes import list_nodes
+from meshproof.kube.nodes import is_cordoned, list_nodes
 from meshproof.logs import ignore_errors, log
 from meshproof.model.facts import DatabasePod
 from meshproof.probes.database.interface import DatabaseAdapter
@@ -126,5 +126,5 @@ def _unusable_nodes(clusters: Clusters, region: str) -> set[str]:
     """Return the nodes that are not Ready and, unless no other would remain, those that are cordoned."""
     nodes = list_nodes(clusters.cluster(region), clusters.fleet.plan.region(region).exclude_nodes)
     ready = [node for node in nodes if is_ready(node)]
-    usable = [node for node in ready if not node.get("spec", {}).get("unschedulable")] or ready
+    usable = [node for node in ready if not is_cordoned(node)] or ready
     return {node["metadata"]["name"] for node in nodes} - {node["metadata"]["name"] for node in usable}

@@ -191,12 +191,14 @@ def _start_test_pods(
     policy = intent_of(clusters.fleet.plan)
     expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
     selectors, locks = cache(pod_selectors), {region: Lock() for region in clusters.regions}
+    batch = deploy.PodBatch(clusters, probe_set)
 
     def create(cluster: Cluster, test_pod: PolicyPod) -> tuple[NodePorts, ApiError | None]:
         manifest = _manifest(clusters.fleet, policy, test_pod, probe_set.run, expires)
         with locks[cluster.region]:
             selectors(cluster, test_pod.pod.namespace).refuse(manifest["metadata"]["labels"])
-        return _create(cluster, test_pod, manifest)
+        deploy.require_undrained(cluster, probe_set, test_pod.pod.node)
+        return _expose(cluster, test_pod, batch.create(cluster, manifest))
 
     gaps, created = [], []
     for test_pod, result in clusters.each(test_pods, lambda test_pod: test_pod.pod.region, create):
@@ -286,9 +288,8 @@ def _exposed_ports(policy: PolicyPlan) -> tuple[int, ...]:
     return tuple(dict.fromkeys((declared, undeclared_port(policy))))
 
 
-def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tuple[NodePorts, ApiError | None]:
-    """Create the pod and its Service. Return (NodePorts, Service error); raises as `deploy.create`."""
-    created = deploy.create(cluster, test_pod.pod, manifest)
+def _expose(cluster: Cluster, test_pod: PolicyPod, created: KubeObject) -> tuple[NodePorts, ApiError | None]:
+    """Create the Service of a new pod. Return (NodePorts, Service error)."""
     try:
         return (
             open_node_ports(cluster, test_pod.pod, created, test_pod.exposed_ports) if test_pod.exposed_ports else ()

@@ -57,7 +57,9 @@ def test_deploys_on_every_ready_node(mesh, cluster):
 
 def test_pods_outlive_a_series_of_outages(mesh, monkeypatch):
     manifests, ttl = [], timedelta(hours=9)
-    monkeypatch.setattr(deploy, "create", lambda _cluster, _pod, manifest: manifests.append(manifest["spec"]))
+    monkeypatch.setattr(
+        deploy.PodBatch, "create", lambda _batch, _cluster, manifest: manifests.append(manifest["spec"])
+    )
     probe_set = deploy.create_probe_pods(mesh, ttl=ttl)
     assert datetime.fromisoformat(probe_set.expires) > datetime.now(UTC) + timedelta(hours=8)
     assert {(spec["activeDeadlineSeconds"], spec["containers"][0]["command"][-1]) for spec in manifests} == {

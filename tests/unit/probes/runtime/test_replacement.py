@@ -108,3 +108,54 @@ def test_node_without_room_is_excluded_instead_of_leaving_gaps(mesh, cluster):
 def test_region_without_room_is_not_excluded(mesh, cluster):
     probe_set = deploy_without_room(mesh, cluster, "east-1", "east-2")
     assert ([gap.node for gap in probe_set.gaps], probe_set.full_nodes) == (["east-1", "east-2"], ())
+
+
+CORDONS = {
+    "kubectl": {"unschedulable": True},
+    "Cluster Autoscaler": {"taints": [{"key": "ToBeDeletedByClusterAutoscaler"}]},
+    "Karpenter": {"taints": [{"key": "karpenter.sh/disrupted"}]},
+}
+
+
+@pytest.mark.parametrize("redeploy", [False, True])
+@pytest.mark.parametrize("spec", CORDONS.values(), ids=CORDONS)
+def test_no_pod_returns_to_a_drained_node(mesh, cluster, spec, redeploy):
+    before = deploy.deploy(mesh)
+    drained = cluster.collections[NODES][0] = node("east-1") | {"spec": spec}
+    assert replace_lost_pods(mesh, before, redeploy=redeploy) == before
+    deploy.require_undrained(cluster, before, "east-1")
+
+    cluster.delete(deploy.pod_path(before.pods[0]))
+    with pytest.raises(ObservationError, match="has been drained"):
+        PodChurn(mesh, before).start("us-east-1", "east-1")
+    after = replace_lost_pods(mesh, before, redeploy=redeploy)
+    assert ({pod["spec"]["nodeName"] for pod in cluster.items(PODS)}, after.gaps) == ({"east-2"}, ())
+    assert exclusion_reason(mesh.fleet.plan.regions[0], drained, after) == "cordoned"
+
+    del drained["spec"]
+    assert len(replace_lost_pods(mesh, after, redeploy=redeploy).pods) == len(before.pods)
+
+
+@pytest.mark.parametrize(
+    ("cordoned", "database", "probed"),
+    [(1, "east-2", {"east-2"}), (1, "east-1", {"east-1", "east-2"}), (2, "east-1", {"east-1", "east-2"})],
+    ids=["skipped", "it has a database pod", "there is no other"],
+)
+def test_node_that_is_cordoned_before_the_run(mesh, cluster, cordoned, database, probed):
+    for each in cluster.collections[NODES][:cordoned]:
+        each["spec"] = CORDONS["kubectl"]
+    member = {"metadata": {"name": "cockroachdb-0", "namespace": "us-east-1"}, "spec": {"nodeName": database}}
+    cluster.collections["/api/v1/namespaces/us-east-1/pods"] = [member]
+    assert {pod.node for pod in deploy.deploy(mesh).pods} == probed
+
+
+def test_pods_have_a_controller_that_expires(mesh, cluster):
+    probe_set = deploy.deploy(mesh)
+    job, template, *pods = (body for _, body in cluster.created)
+    expiry = {"parallelism": 0, "activeDeadlineSeconds": probe_set.ttl.total_seconds(), "ttlSecondsAfterFinished": 0}
+    assert job["spec"].items() >= expiry.items()
+    assert [each["uid"] for each in template["metadata"]["ownerReferences"]] == [job["metadata"]["uid"]]
+    for metadata in (pod["metadata"] for pod in pods):
+        (owner,) = metadata["ownerReferences"]
+        assert (owner["uid"], owner["controller"]) == (template["metadata"]["uid"], True)
+        assert metadata["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "true"
