@@ -9,7 +9,8 @@ from http import HTTPStatus
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.database import STATEFUL_SET, controller_of, list_database_pods
+from meshproof.kube.errors import ApiError, ProbeError, suppress_status
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
@@ -27,7 +28,7 @@ from meshproof.probes.runtime.permissions import (
     CILIUM_NAMESPACE,
     CNI_GROUPS,
     OTHER_POLICIES,
-    VERIFIER_ACCOUNT,
+    DatabaseNames,
     FeatureRole,
     RbacRule,
     RbacScope,
@@ -46,7 +47,9 @@ class MissingPermissions(ProbeError):  # noqa: N818
     """RBAC denies permissions that the probes need. The message lists them."""
 
 
-def roles(fleet: Fleet, region: str, cni_namespace: str | None = None) -> tuple[FeatureRole, ...]:
+def roles(
+    fleet: Fleet, region: str, cni_namespace: str | None = None, names: DatabaseNames | None = None
+) -> tuple[FeatureRole, ...]:
     """Return the roles for one region's cluster: those of the run itself, and one per observer that declares rules.
 
     This is the single source for `meshproof rbac`, the preflight check and the lab's verifier account.
@@ -55,14 +58,27 @@ def roles(fleet: Fleet, region: str, cni_namespace: str | None = None) -> tuple[
         fleet: its clusters are not contacted.
         region: selects the database namespace.
         cni_namespace: where the CNI's agents run; by default `planned_cni_namespace`.
+        names: the result of `database_names`; by default, outages may hit anything in the database's namespace.
     """
-    scope = RbacScope(fleet, region, cni_namespace or planned_cni_namespace(fleet.plan))
+    scope = RbacScope(fleet, region, cni_namespace or planned_cni_namespace(fleet.plan), names or DatabaseNames())
     of_observers = (
         FeatureRole(f"observe-{name.replace('_', '-')}", rules)
         for name, family in sorted(families().items())
         if scope.has(*family.needs) and (rules := tuple(family.rbac(scope)))
     )
     return (*run_roles(scope), *of_observers)
+
+
+def database_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
+    """Return the targets of outages in a cluster. Only a StatefulSet's pods keep their names. Raises ApiError."""
+    if fleet.plan.database is None or not fleet.capabilities >= {Capability.DISRUPTION, Capability.DATABASE_PODS}:
+        return DatabaseNames()
+    pods = list_database_pods(cluster, fleet.plan.database)
+    owners = set(map(controller_of, pods))
+    stateful_sets = tuple(sorted(name for kind, name in owners if kind == STATEFUL_SET))
+    if len(stateful_sets) < len(owners):
+        return DatabaseNames(stateful_sets)
+    return DatabaseNames(stateful_sets, tuple(pod["metadata"]["name"] for pod in pods))
 
 
 def check(clusters: Clusters) -> None:
@@ -94,7 +110,7 @@ def require_probe_traffic(clusters: Clusters) -> None:
     traffic = ProbeTraffic(clusters.fleet, read_policies(clusters))
     problems: list[str] = []
     for region in clusters.regions:
-        command = grant_command(clusters, region, "FILE")
+        command = grant_command(region, "FILE")
         problems += (f"{region}: {each.describe(command)}" for each in traffic.obstacles(region) if each.fatal)
     if problems:
         raise ProbeError("\n".join(problems))
@@ -110,7 +126,7 @@ def require_permissions(clusters: Clusters, cluster: Cluster, file: str = "FILE"
     except MissingPermissions as error:
         problem = str(error)
     raise MissingPermissions(
-        f"{cluster.region}: {problem}\n  remedy    {grant_command(clusters, cluster.region, file)}"
+        f"{cluster.region}: {problem}\n  remedy    {permission_remedy(clusters.fleet, cluster.region, file)}"
     )
 
 
@@ -121,14 +137,24 @@ def denied_optional_rules(clusters: Clusters, cluster: Cluster) -> list[RbacRule
 
 def _rules(needed: Iterable[FeatureRole], *, optional: bool) -> Iterable[RbacRule]:
     """Return the verifier's distinct permissions."""
-    rules = (rule for role in needed if role.account == VERIFIER_ACCOUNT for rule in role.rules)
+    rules = (rule for role in needed if not role.for_timer for rule in role.rules)
     return {str(rule): rule for rule in rules if rule.optional is optional}.values()
 
 
-def grant_command(clusters: Clusters, region: str, file: str) -> str:
-    """Return the command that grants this run's permissions."""
-    disruption = " --disruption" if Capability.DISRUPTION in clusters.fleet.capabilities else ""
-    return f"meshproof rbac {file} --region {region}{disruption} --apply"
+def grant_command(region: str, file: str) -> str:
+    """Return the command that applies the verifier's manifest, which has the network policies of the probes."""
+    return f"meshproof rbac {file} --region {region} --apply"
+
+
+def permission_remedy(fleet: Fleet, region: str, file: str) -> str:
+    """Return the commands that give a run its permissions."""
+    if Capability.DISRUPTION not in fleet.capabilities:
+        return grant_command(region, file)
+    outages = "".join(f" --outage {each.name}" for each in fleet.chosen_outages)
+    return (
+        f"meshproof rbac {file} --region {region} --disruption{outages} --apply, "
+        f"and use the token of meshproof kubeconfig {file} --disruption"
+    )
 
 
 def check_namespaces(clusters: Clusters, cluster: Cluster) -> None:
@@ -179,7 +205,10 @@ def _missing_permissions(clusters: Clusters, cluster: Cluster) -> list[RbacRule]
     namespace, cni = clusters.fleet.probe_namespace, clusters.fleet.plan.cni
     missing = denied_permissions(cluster, BASE_RULES)
     cni_namespace = agents_namespace(cluster, cni, list_denied=any(rule.resource == "pods" for rule in missing))
-    required = _rules(roles(clusters.fleet, cluster.region, cni_namespace), optional=False)
+    names = DatabaseNames()
+    with suppress_status(HTTPStatus.FORBIDDEN):  # that permission is among those reported
+        names = database_names(clusters.fleet, cluster)
+    required = _rules(roles(clusters.fleet, cluster.region, cni_namespace, names), optional=False)
     unused, reviewed = _unused_groups(cluster, cni), set(map(str, BASE_RULES))
     missing += denied_permissions(
         cluster, (each for each in required if str(each) not in reviewed and each.group not in unused)

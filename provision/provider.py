@@ -152,7 +152,7 @@ def allow_disruption(fleet: Fleet, token: str) -> Fleet:
         fleet,
         capabilities=fleet.capabilities | {Capability.DISRUPTION},
         outage_modes=fleet.outage_modes | modes,
-        tier=Tier.DISRUPTION,
+        tier=Tier.DISRUPTION if fleet.tier is Tier.SECRETS else fleet.tier,
     )
 
 

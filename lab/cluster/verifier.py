@@ -8,14 +8,16 @@ from meshproof.model.plan import Plan
 from meshproof.model.suites import added_suites
 from meshproof.probes.preflight import roles
 from meshproof.probes.runtime.network_policy import network_policies
-from meshproof.probes.runtime.rbac import apply, probe_namespace, rbac_objects
+from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT
+from meshproof.probes.runtime.rbac import Account, apply, outage_namespace, probe_namespace, rbac_objects
 from meshproof.provision.connection import connected
 
 
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
-    """Return the output of `meshproof rbac` with every capability enabled."""
+    """Return the roles for every capability. A lab always allows disruption, so it has only one account."""
     fleet = _fleet(plan)
-    return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region))]
+    granted = rbac_objects(fleet, roles(fleet, region), Account(fleet.probe_namespace, VERIFIER_ACCOUNT))
+    return [probe_namespace(fleet), outage_namespace(fleet, region), *granted]
 
 
 def probe_policies(plan: Plan, region: str) -> list[KubeObject]:

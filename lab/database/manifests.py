@@ -48,7 +48,7 @@ def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> lis
     return [
         service(namespace, plan.service, _LABELS, clusterIP="None", publishNotReadyAddresses=True, ports=ports),
         service(namespace, plan.public_service, _LABELS, clusterIP=cluster_ip, clusterIPs=[cluster_ip], ports=ports),
-        *(_patroni_objects(topology, region, plan, workers[-1]) if topology.database else ()),
+        *(_patroni_objects(topology, region, plan, nodes[-1]) if topology.database else ()),
         *stateful_set(workload, nodes, claims),
     ]
 

@@ -119,7 +119,9 @@ def tier_coverage(fleet: Fleet, *, all_outages: bool = False) -> dict[Tier, list
     """Return the ids of the requirements that each tier adds to what a run of this environment would test."""
     added: dict[Tier, list[str]] = {}
     for tier in Tier:
-        at_tier = allow_disruption(fleet, fleet.plan.name) if tier is Tier.DISRUPTION else replace(fleet, tier=tier)
+        at_tier = replace(fleet, tier=tier, capabilities=fleet.capabilities - {Capability.DISRUPTION})
+        if tier is Tier.DISRUPTION:
+            at_tier = allow_disruption(at_tier, fleet.plan.name)
         tested = predict_coverage(at_tier, all_outages=all_outages).with_outcome(Outcome.MET)
         below = {identifier for ids in added.values() for identifier in ids}
         added[tier] = [row.requirement.id for row in tested if row.requirement.id not in below]

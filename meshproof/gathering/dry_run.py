@@ -3,23 +3,30 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from fractions import Fraction
 from http import HTTPStatus
 from typing import Literal
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.nodes import list_nodes
-from meshproof.kube.pods import dry_run_pod
+from meshproof.kube.owners import jobs_path, owner_job
+from meshproof.kube.pods import dry_run_pod, explained_refusal
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.quantity import parse_quantity
 from meshproof.probes.observers.policy.pods import matrix_manifests
 from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.footprint import footprint
 from meshproof.probes.runtime.namespace import NAMESPACES, temporary_namespace
+from meshproof.probes.runtime.permissions import has_partitions, has_timers
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.outages.partition import partition_template
 from meshproof.provision.outages.replicas import timer_template
 
 _RUN = "dry-run"
+
+MIN_CPU_LIMIT = Fraction(1)
+"""Cores. The agent is a Python process, so a limit of one core hardly throttles it."""
 
 
 @dataclass(frozen=True)
@@ -31,7 +38,7 @@ class Diagnostic:
 
 
 def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
-    """Dry-run the pods, and compare the probe pods of all nodes with the quotas. Raises ApiError."""
+    """Dry-run the pods, and compare the objects of a whole run with the quotas. Raises ApiError."""
     namespace = fleet.probe_namespace
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return
@@ -47,17 +54,32 @@ def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
     refused: dict[str, dict[str, None]] = {}
     for kind, pod in planned_pods(fleet, cluster.region, nodes[0]["metadata"]["name"]):
         try:
-            admitted[kind] = dry_run_pod(cluster, pod["metadata"].get("namespace", namespace), pod)
+            admitted[kind] = _dry_run(fleet, cluster, pod)
         except ProbeError as error:
             refused.setdefault(str(error), {})[kind] = None
             continue
         if injected := ", ".join(sorted(_containers(admitted[kind]) - _containers(pod))):
             yield Diagnostic("warning", f"a webhook adds {injected} to {kind} pods; opt out with probes.labels")
+        if "kind" in pod:  # the pods of outages measure nothing
+            yield from _check_cpu_limit(pod, admitted[kind])
     yield from (Diagnostic("error", f"{', '.join(kinds)} pods: {reason}") for reason, kinds in refused.items())
     if not refused:
         yield Diagnostic("ok", f"dry run of {', '.join(admitted)} pods")
-        count = len(nodes) * (fleet.probes_per_node + (Capability.NODE_PROBES in fleet.effective_capabilities))
-        yield from _check_quotas(cluster, admitted["probe"], count)
+        by_namespace = {pod["metadata"]["namespace"]: pod for pod in admitted.values()}
+        for name, counts in footprint(fleet, cluster.region, len(nodes)).items():
+            yield from _check_quotas(cluster, name, by_namespace.get(name, admitted["probe"]), counts)
+
+
+def _dry_run(fleet: Fleet, cluster: Cluster, pod: KubeObject) -> KubeObject:
+    """Return a Pod, or the pod of an outage's template, as admitted. Raises ProbeError."""
+    if "kind" not in pod:
+        return dry_run_pod(cluster, fleet.outage_namespace, pod)
+    namespace = pod["metadata"]["namespace"]
+    pod = pod | {"spec": pod["spec"] | deploy.default_priority(fleet, cluster)}
+    admitted = dry_run_pod(cluster, namespace, pod)
+    with explained_refusal(pod):
+        cluster.create(jobs_path(namespace), owner_job(pod, _RUN, deploy.POD_TTL), dryRun="All")
+    return admitted
 
 
 def planned_pods(fleet: Fleet, region: str, node: str) -> Iterator[tuple[str, KubeObject]]:
@@ -71,9 +93,9 @@ def planned_pods(fleet: Fleet, region: str, node: str) -> Iterator[tuple[str, Ku
         for pod in matrix_manifests(fleet, fleet.plan.policy, ProbeSet(_RUN, fleet.probe_namespace, "", probes)):
             yield "policy test", pod
     if Capability.DISRUPTION in fleet.capabilities:
-        if fleet.outage_timer:
+        if has_timers(fleet, region):
             yield "outage timer", timer_template(fleet, _RUN, "", 1, timedelta())
-        if fleet.partition_image:
+        if has_partitions(fleet, region):
             yield "partition", partition_template(fleet, _RUN)
 
 
@@ -81,26 +103,57 @@ def _containers(pod: KubeObject) -> set[str]:
     return {each["name"] for key in ("initContainers", "containers") for each in pod["spec"].get(key) or ()}
 
 
-def _check_quotas(cluster: Cluster, pod: KubeObject, count: int) -> Iterator[Diagnostic]:
-    """A dry run consumes no quota, so it shows only that one pod fits. Quotas with scopes are skipped."""
+def _resources(pod: KubeObject, key: str) -> Mapping[str, str]:
+    return dict(pod["spec"]["containers"][0]["resources"].get(key) or {})
+
+
+def _check_cpu_limit(planned: KubeObject, admitted: KubeObject) -> Iterator[Diagnostic]:
+    """A limit that the file sets is the user's decision."""
+    limit, chosen = (_resources(pod, "limits").get("cpu") for pod in (admitted, planned))
+    if limit and parse_quantity(limit) < min(MIN_CPU_LIMIT, parse_quantity(chosen) if chosen else MIN_CPU_LIMIT):
+        yield Diagnostic(
+            "error",
+            f"a LimitRange or webhook limits the pods in namespace {admitted['metadata']['namespace']} to {limit} of "
+            f"CPU, and throttling would be measured as latency; set probes.resources with a limit of {MIN_CPU_LIMIT}",
+        )
+
+
+def _check_quotas(cluster: Cluster, namespace: str, pod: KubeObject, counts: Mapping[str, int]) -> Iterator[Diagnostic]:
+    """A dry run consumes no quota, so it shows only that one object fits."""
     quotas = []
     with suppress_status(HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):  # the RBAC check reports the former
-        quotas = cluster.items(f"{NAMESPACES}/{pod['metadata']['namespace']}/resourcequotas")
-    usage = _quota_usage(pod["spec"]["containers"][0]["resources"])
-    for quota in quotas:
-        if quota["spec"].keys() & {"scopes", "scopeSelector"}:
-            continue
+        quotas = cluster.items(f"{NAMESPACES}/{namespace}/resourcequotas")
+    usage = _quota_usage(pod, counts)
+    for quota in (each for each in quotas if _is_in_scope(pod, each["spec"])):
         for name, hard in quota["spec"].get("hard", {}).items():
             used = quota.get("status", {}).get("used", {}).get(name, "0")
-            if name in usage and count * parse_quantity(usage[name]) > parse_quantity(hard) - parse_quantity(used):
+            if usage.get(name) and usage[name] > parse_quantity(hard) - parse_quantity(used):
                 yield Diagnostic(
                     "error",
-                    f"{count} probe pods with {name}={usage[name]} exceed ResourceQuota {quota['metadata']['name']} "
-                    f"({used} of {hard} used); raise it, or reduce probes.resources or probes.per_node",
+                    f"a run needs up to {name}={float(usage[name]):.12g} in namespace {namespace}, which exceeds "
+                    f"ResourceQuota {quota['metadata']['name']} ({used} of {hard} used); raise it, or reduce "
+                    "probes.resources or probes.per_node",
                 )
 
 
-def _quota_usage(resources: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
-    """Return one pod's usage by the resource names of a ResourceQuota, in which `cpu` means `requests.cpu`."""
-    usage = {f"{key}.{name}": value for key in ("requests", "limits") for name, value in resources.get(key, {}).items()}
-    return {"pods": "1", "count/pods": "1", **resources.get("requests", {}), **usage}
+def _quota_usage(pod: KubeObject, counts: Mapping[str, int]) -> dict[str, Fraction]:
+    """Return the usage by the resource names of a ResourceQuota, in which `cpu` means `requests.cpu`."""
+    usage = {prefix + name: Fraction(count) for name, count in counts.items() for prefix in ("", "count/")}
+    for prefix, key in (("", "requests"), ("requests.", "requests"), ("limits.", "limits")):
+        for name, value in _resources(pod, key).items():
+            usage[prefix + name] = counts["pods"] * parse_quantity(value)
+    return usage
+
+
+def _is_in_scope(pod: KubeObject, quota: KubeObject) -> bool:
+    """Return whether a quota's scopes select a probe pod, which has requests and a deadline."""
+    priority = pod["spec"].get("priorityClassName")
+
+    def selects(term: KubeObject) -> bool:
+        if term["scopeName"] != "PriorityClass":
+            return term["scopeName"] in ("Terminating", "NotBestEffort")
+        found = priority in term["values"] if term.get("values") else bool(priority)
+        return found == (term["operator"] in ("In", "Exists"))
+
+    scopes = [{"scopeName": name, "operator": "Exists"} for name in quota.get("scopes", ())]
+    return all(map(selects, scopes + quota.get("scopeSelector", {}).get("matchExpressions", [])))

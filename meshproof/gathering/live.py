@@ -70,6 +70,7 @@ class LiveSource:
         disruption: str | None = None,
         port_scan: str = "sample",
         outage_time: Callable[[Fleet], timedelta] = lambda _fleet: timedelta(0),
+        restrict: Callable[[Fleet], Fleet] = lambda fleet: fleet,
     ) -> None:
         self.environment = environment.name
         self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
@@ -79,6 +80,7 @@ class LiveSource:
         self._disruption = disruption
         self._port_scan = port_scan
         self._outage_time = outage_time
+        self._restrict = restrict
         self._undo: list[Callable[[], object]] = []
         self._journals: list[Journal] = []
         self._leftovers: list[str] = []
@@ -112,7 +114,7 @@ class LiveSource:
             self._heal = journal.heal_abandoned
             journal.heal()  # an outage left by an earlier run would fail every check
             if self._disruption is not None:
-                fleet = allow_disruption(fleet, self._disruption)
+                fleet = self._restrict(allow_disruption(fleet, self._disruption))
             fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
             self._monitor = monitor = ChangeMonitor(self.clusters(run, fleet), ChangeLog(run))

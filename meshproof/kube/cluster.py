@@ -38,8 +38,13 @@ from meshproof.kube.view import ClusterView
 from meshproof.logs import ignore_errors, log_unparsed, timed
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.resources import KubeResource, creating, record_deletion
+from meshproof.polling import poll
 
 __all__ = ["MAX_CONCURRENT_EXECS", "Cluster", "KubeObject"]
+
+# A new ResourceQuota has no status yet, and concurrent creates conflict over it. Neither stores the object.
+_QUOTA_PENDING = re.compile("status unknown for quota|fulfilled on resourcequotas")
+QUOTA_TIMEOUT = timedelta(seconds=10)
 
 PAGE_SIZE = 500
 """Objects per response, as in kubectl."""
@@ -168,10 +173,17 @@ class Cluster:
         self._raise_if_cancelled()
         metadata = body.get("metadata", {})
         if _is_read_only("POST", path, query) or "name" not in metadata or body.get("kind") == "Eviction":
-            return self._request("POST", path, query, body)
+            return self._post(path, query, body)
         owners = tuple(f"{owner['kind'].lower()}s/{owner['name']}" for owner in metadata.get("ownerReferences", ()))
         with creating(KubeResource(self.region, f"{path}/{metadata['name']}", owners), is_refusal=is_refusal):
-            return self._request("POST", path, query, body)
+            return self._post(path, query, body)
+
+    def _post(self, path: str, query: Mapping[str, str], body: KubeObject) -> KubeObject:
+        def awaits_quota(error: BaseException) -> bool:
+            return isinstance(error, ApiError) and bool(_QUOTA_PENDING.search(error.reason))
+
+        post = partial(self._request, "POST", path, query, body)
+        return poll(post, until=lambda _: True, within=QUOTA_TIMEOUT, wait=0.2, transient=awaits_quota)
 
     def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:
         """Replace the object at that path."""

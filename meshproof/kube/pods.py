@@ -16,6 +16,9 @@ NO_SIDECAR_LABELS = {
 }
 NO_SIDECAR_ANNOTATIONS = {"linkerd.io/inject": "disabled", "consul.hashicorp.com/connect-inject": "false"}
 
+PROBE_RESOURCES = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "256Mi"}}
+"""Without `probes.resources`. There is no CPU limit: throttling would be measured as network latency."""
+
 # Cluster Autoscaler keeps the node of a pod whose kind of controller it does not know.
 SAFE_TO_EVICT = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
 
@@ -31,6 +34,7 @@ _REMEDIES = {
     r"security context constraint": "let the verifier use an SCC that admits the pod, or {unprivileged}",
     r"no PriorityClass|insufficient quota to match": "set probes.priority_class to a class that the namespace may use",
     r"failed quota": "set probes.resources with every request and limit that the ResourceQuota requires",
+    r"exceeded quota: meshproof-": "wait for other runs, or correct regions[].node_count and rerun `meshproof rbac`",
     r"exceeded quota": "raise the ResourceQuota, or reduce probes.resources or probes.per_node",
     r"(usage|ratio) per (Container|Pod)": "set probes.resources within the LimitRange of the namespace",
     r"is invalid.*\.resources": "correct probes.resources; a LimitRange supplies the limits that it omits",

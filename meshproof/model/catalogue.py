@@ -143,8 +143,11 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
         step = "a lab started with --database" if fleet.plan.database else ENABLED_BY[Capability.DATABASE_WORKLOAD]
         return not_tested("", f"needs {step}", opt_in=True)
     steps = [step for capability, step in ENABLED_BY.items() if capability in needs - fleet.enabled_capabilities]
-    if (tier := max(MINIMUM_TIER.get(each, Tier.READ_ONLY) for each in missing)) > fleet.tier:
-        steps.append(ENABLED_BY[Capability.DISRUPTION] if tier is Tier.DISRUPTION else f"the tier {tier}")
+    tier = max(MINIMUM_TIER.get(each, Tier.READ_ONLY) for each in missing)
+    if Capability.POLICY_UPDATES in missing:
+        steps.append("a run without --outage" if fleet.chosen_outages else ENABLED_BY[Capability.DISRUPTION])
+    if (declared := min(tier, Tier.SECRETS)) > fleet.tier:
+        steps.append(f"the tier {declared}")
     expected = EXPECTED_KEYS.difference(fleet.plan.scope.exclude)
     verdict = not_tested("", f"needs {' and '.join(dict.fromkeys(steps))}", opt_in=not expected.issuperset(steps))
     return replace(verdict, prerequisites=len(set(steps)))

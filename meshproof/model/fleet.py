@@ -155,7 +155,7 @@ MINIMUM_TIER = GRANTED_BY | {
     Capability.DATABASE: Tier.PROBES,
     Capability.NODE_PROBES: Tier.NODE_ACCESS,
     Capability.PACKET_CAPTURE: Tier.NODE_ACCESS,
-    Capability.DISRUPTION: Tier.DISRUPTION,
+    Capability.DISRUPTION: Tier.PROBES,
 }
 """The tier below which a fleet lacks a capability, even if its key is set."""
 
@@ -300,6 +300,15 @@ class PodSettings:
 
 
 @dataclass(frozen=True)
+class ChosenOutage:
+    """An outage that the command line names, with every region that it may hit."""
+
+    name: str
+    mode: OutageMode
+    regions: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class Fleet:
     """A running environment.
 
@@ -320,6 +329,7 @@ class Fleet:
         cloud_account: set if the nodes were provisioned by meshproof or the file opts in to cloud outages.
         identities: one per region, for reports only.
         tier: limits `effective_capabilities`.
+        chosen_outages: if any, the run needs the permissions for no other disruption.
     """
 
     plan: Plan
@@ -343,6 +353,17 @@ class Fleet:
     cloud_account: CloudAccount | None = None
     identities: tuple[ClusterIdentity, ...] = ()
     tier: Tier = Tier.DISRUPTION
+    chosen_outages: tuple[ChosenOutage, ...] = ()
+
+    @property
+    def outage_namespace(self) -> str:
+        """The namespace of the accounts, timers and partition pods of outages. The verifier has no role in it."""
+        return f"{self.probe_namespace[:55]}-outages"
+
+    def may_inject(self, region: str, *modes: OutageMode) -> bool:
+        """Return whether `chosen_outages` leaves one of these outages possible in a region."""
+        chosen = self.chosen_outages
+        return not chosen or any(each.mode in modes and region in each.regions for each in chosen)
 
     @property
     def effective_capabilities(self) -> frozenset[Capability]:

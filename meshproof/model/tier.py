@@ -11,6 +11,7 @@ class Tier(IntEnum):
     NODE_ACCESS = 2
     SECRETS = 3
     DISRUPTION = 4
+    """`SECRETS` with every disruption. Outages themselves are possible from `PROBES` on."""
 
     def __str__(self) -> str:
         return self.name.lower().replace("_", "-")
@@ -29,5 +30,5 @@ _GRANTS = {
     Tier.PROBES: "run any command in unprivileged pods, whose labels can match any selector, and create Services",
     Tier.NODE_ACCESS: "use the host network and exec into the CNI's agents, which amounts to root on every node",
     Tier.SECRETS: "read the database's Secrets and exec into its pods, which gives it the database's root key",
-    Tier.DISRUPTION: "stop the database and what outages.shared names, and update every network policy",
+    Tier.DISRUPTION: "as a separate account, stop the database and outages.shared, and update every network policy",
 }

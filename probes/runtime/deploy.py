@@ -8,9 +8,10 @@ import hashlib
 import re
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import cache, partial
 from http import HTTPStatus
 from ipaddress import IPv4Address, IPv6Address
 from itertools import chain
@@ -26,7 +27,7 @@ from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
 from meshproof.kube.nodes import is_cordoned, is_leaving, is_new, list_nodes
 from meshproof.kube.owners import delete_owner, ensure_owner
-from meshproof.kube.pods import explained_refusal, pull_failure, with_settings
+from meshproof.kube.pods import PROBE_RESOURCES, explained_refusal, pull_failure, with_settings
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import Gap
@@ -38,6 +39,7 @@ from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_without_control
 from meshproof.probes.runtime.clusters import Clusters, region_pool
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
+from meshproof.probes.runtime.permissions import own_priority_class
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.workloads import (
@@ -62,10 +64,8 @@ UNPRIVILEGED_USER = 65532
 TCP_PORT, UDP_PORT, SINK_PORT = 20257, 20257, 20258
 """Below the NodePort and ephemeral ranges. A port that is in use is replaced by a free one."""
 
-# A new namespace lacks its default ServiceAccount and its quota status; concurrent creates conflict over the latter.
-_TRANSIENT_REFUSAL = re.compile(
-    r'serviceaccount "[^"]*" not found|status unknown for quota|fulfilled on resourcequotas'
-)
+# A new namespace lacks its default ServiceAccount.
+_TRANSIENT_REFUSAL = re.compile(r'serviceaccount "[^"]*" not found')
 
 # PID 1 of the pod: reaps the agent's daemons, and exits on SIGTERM or at expiry. Only expiry exits with 0, which
 # prevents a restart.
@@ -306,8 +306,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
         "name": CONTAINER,
         "image": fleet.probe_image,
         "command": ["python3", "-I", "-S", "-c", INIT_SCRIPT, str(int(ttl.total_seconds()))],
-        # No CPU limit: throttling would be measured as network latency.
-        "resources": {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "256Mi"}},
+        "resources": deepcopy(PROBE_RESOURCES),
         "securityContext": {
             "allowPrivilegeEscalation": False,
             "capabilities": {"drop": ["ALL"]},
@@ -423,12 +422,22 @@ def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, m
         yield ProbePod(region, node, namespace, pod_name(run, node, "client"), on_host=False, client_only=True)
 
 
+def default_priority(fleet: Fleet, cluster: Cluster) -> KubeObject:
+    """Return the pod spec's field for the PriorityClass of `meshproof rbac`; {} without that. Raises ApiError."""
+    if not fleet.pod_settings.priority_class:
+        with suppress_status(HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
+            cluster.get(f"/apis/scheduling.k8s.io/v1/priorityclasses/{own_priority_class(fleet)}")
+            return {"priorityClassName": own_priority_class(fleet)}
+    return {}
+
+
 class PodBatch:
     """Creates pods that belong to the run of a probe set, and looks up what they share only once. Thread-safe."""
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
         self._probe_set = probe_set
         self._locks = {region: Lock() for region in clusters.regions}
+        self._priority = cache(partial(default_priority, clusters.fleet))
         self._owners: dict[tuple[str, str], KubeObject] = {}
 
     def create(self, cluster: Cluster, manifest: KubeObject) -> KubeObject:
@@ -446,6 +455,7 @@ class PodBatch:
     def _completed(self, cluster: Cluster, pod: KubeObject) -> KubeObject:
         key = cluster.region, pod["metadata"]["namespace"]
         with self._locks[cluster.region]:
+            pod = pod | {"spec": pod["spec"] | self._priority(cluster)}
             if key not in self._owners:
                 self._owners[key] = ensure_owner(cluster, pod, self._probe_set.run, self._probe_set.ttl)
         return pod | {"metadata": pod["metadata"] | {"ownerReferences": [self._owners[key]]}}

@@ -1,6 +1,5 @@
 """The temporary probe namespace: the first run that needs it creates it, and the last one to finish deletes it."""
 
-from datetime import timedelta
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -8,10 +7,9 @@ from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Fleet
 from meshproof.polling import poll
-from meshproof.probes.runtime.rbac import probe_namespace
+from meshproof.probes.runtime.rbac import DELETION_TIMEOUT, probe_namespace
 
 NAMESPACES = "/api/v1/namespaces"
-DELETION_TIMEOUT = timedelta(seconds=60)
 
 
 def read_namespace(cluster: Cluster, name: str) -> KubeObject:

@@ -21,7 +21,8 @@ from meshproof.model.flows import FlowEnd
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE, Plan
 from meshproof.probes.runtime.cni_api import STORED_GROUP, VERSIONS
-from meshproof.probes.runtime.rbac import installed_metadata, installed_name
+from meshproof.probes.runtime.permissions import installed_name
+from meshproof.probes.runtime.rbac import installed_metadata
 from meshproof.probes.runtime.workloads import client_namespace, look_alike_namespace
 
 CALICO_ORDER = 999
@@ -90,7 +91,8 @@ def network_policies(
         directions = [each for each in allowance.directions if only is None or (allowance.namespace, each) in only]
         if not directions:
             continue
-        name = installed_name(fleet, allowance.name)
+        installation = fleet.outage_namespace if allowance.name == TIMER else fleet.probe_namespace
+        name = installed_name(fleet.probe_namespace, allowance.name)
         match engine or ENGINES.get(fleet.plan.cni):
             case Engine.CALICO:
                 kind = {"apiVersion": f"{calico_group}/{VERSIONS[calico_group]}", "kind": "NetworkPolicy"}
@@ -102,7 +104,7 @@ def network_policies(
             case _:
                 kind = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
                 spec = _kubernetes_spec(allowance, directions)
-        policies.append({**kind, "metadata": installed_metadata(fleet, name, allowance.namespace), "spec": spec})
+        policies.append({**kind, "metadata": installed_metadata(installation, name, allowance.namespace), "spec": spec})
     return policies
 
 
@@ -126,7 +128,9 @@ def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -
         # At any address, because the timer must still work after an API server has been replaced.
         ports = sorted({each.port for each in api_servers}) or API_SERVER_PORTS
         servers = [Destination("TCP", port) for port in ports]
-        yield _Allowance(TIMER, fleet.probe_namespace, _Pods({OUTAGE: None}, excluded), [Direction.EGRESS], (), servers)
+        yield _Allowance(
+            TIMER, fleet.outage_namespace, _Pods({OUTAGE: None}, excluded), [Direction.EGRESS], (), servers
+        )
 
 
 def _destinations(plan: Plan) -> Iterator[Destination]:

@@ -2,11 +2,12 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.labels import LEASE_NAME, LEASE_NAMESPACE
 from meshproof.model.disruption import CONTROL_PLANES
-from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.plan import Cni, Plan
 from meshproof.probes.runtime.workloads import client_namespace
 
@@ -57,7 +58,7 @@ POD_SELECTING = (
 )
 """API group and resource of the kinds that send traffic to, adopt or count the pods that they select."""
 
-VERIFIER_ACCOUNT, TIMER_ACCOUNT = "verifier", "outage-timer"
+VERIFIER_ACCOUNT, DISRUPTOR_ACCOUNT, TIMER_ACCOUNT = "verifier", "disruptor", "outage-timer"
 
 
 @dataclass(frozen=True)
@@ -90,11 +91,19 @@ class RbacRule:
 
 @dataclass(frozen=True)
 class FeatureRole:
-    """The rules of one feature, in any number of namespaces, for a ServiceAccount in the probe namespace."""
+    """The rules of one feature, in any number of namespaces, for the account of the run or for the outage timer."""
 
     name: str
     rules: tuple[RbacRule, ...]
-    account: str = VERIFIER_ACCOUNT
+    for_timer: bool = False
+
+
+@dataclass(frozen=True)
+class DatabaseNames:
+    """The names of a cluster's database objects, to which outages are restricted. None stands for any name."""
+
+    stateful_sets: tuple[str | None, ...] = (None,)
+    pods: tuple[str | None, ...] = (None,)
 
 
 @dataclass(frozen=True)
@@ -104,6 +113,7 @@ class RbacScope:
     fleet: Fleet
     region: str
     cni_namespace: str
+    names: DatabaseNames = DatabaseNames()
 
     @property
     def cni(self) -> Cni:
@@ -124,6 +134,16 @@ class RbacScope:
     def has(self, *capabilities: Capability) -> bool:
         """Return whether all are enabled, and allowed by the tier."""
         return self.fleet.effective_capabilities.issuperset(capabilities)
+
+
+def installed_name(installation: str, name: str) -> str:
+    """Return an object's name, such that installations in different namespaces do not replace each other's."""
+    return name + ("" if installation == "meshproof" else f"-{installation}")
+
+
+def own_priority_class(fleet: Fleet) -> str:
+    """Return the name of the PriorityClass that probe pods have unless the file names another."""
+    return installed_name(fleet.probe_namespace, "meshproof-probes")
 
 
 def planned_cni_namespace(plan: Plan) -> str:
@@ -149,72 +169,113 @@ def run_roles(scope: RbacScope) -> Iterator[FeatureRole]:
     fleet, namespace = scope.fleet, scope.fleet.probe_namespace
     yield FeatureRole("verifier", (*BASE_RULES, *VIEW_RULES))
     if scope.has(Capability.PROBE_PODS):
-        quotas = RbacRule("list", "", "resourcequotas", namespace, "to check that all probe pods fit", optional=True)
-        yield FeatureRole("prober", (*probe_rules(namespace), *selector_rules(namespace), quotas))
+        purpose, name = "to give probe pods the lowest priority", own_priority_class(fleet)
+        priority = RbacRule("get", "scheduling.k8s.io", "priorityclasses", None, purpose, name, optional=True)
+        yield FeatureRole("prober", (*probe_rules(namespace), *selector_rules(namespace), priority))
         if (clients := client_namespace(fleet, scope.region)) != namespace:
             yield FeatureRole("client-prober", probe_rules(clients) + selector_rules(clients))
     if scope.has(Capability.DISRUPTION):
         yield from _disruption_roles(scope)
-    elif scope.has(Capability.PROBE_PODS):
-        purpose = "for `meshproof heal` to confirm that no outage is left"
+    else:
+        purpose = "to report an outage that a killed run has left"
         yield FeatureRole(
             "lease", (RbacRule("get", _LEASE_GROUP, "leases", LEASE_NAMESPACE, purpose, LEASE_NAME, optional=True),)
         )
 
 
 def _disruption_roles(scope: RbacScope) -> Iterator[FeatureRole]:
-    fleet, namespace = scope.fleet, scope.fleet.probe_namespace
-    rules = tuple(_workload_outage_rules(scope))
-    yield FeatureRole("disruptor", rules)
+    fleet, namespace = scope.fleet, scope.fleet.outage_namespace
+    rules = (*_database_outage_rules(scope), *_shared_outage_rules(scope))
+    yield FeatureRole("disruptor", (*_precondition_rules(scope), *rules))
     purpose = "to keep other disruptive runs out, and to record rollbacks"
     yield FeatureRole(
         "lease", _allow("get create update delete", _LEASE_GROUP, "leases", LEASE_NAMESPACE, purpose, LEASE_NAME)
     )
-    if scope.has(Capability.NODE_DISRUPTION):
-        yield FeatureRole("drain-disruptor", drain_rules(namespace))
-    if tests := scope.policy_namespace:
+    if scope.has(Capability.NODE_DISRUPTION) and not fleet.chosen_outages:
+        yield FeatureRole("drain-disruptor", drain_rules(fleet.probe_namespace))
+    if (tests := scope.policy_namespace) and not fleet.chosen_outages:
         purpose = "for a temporary policy that selects one test pod"
         yield FeatureRole(
             "temporary-policy", _allow("create delete", "networking.k8s.io", "networkpolicies", tests, purpose)
         )
-    if fleet.partition_image:
+    dry_run = RbacRule("create", "", "pods", namespace, "for a dry run of the pods of an outage")
+    if has_partitions(fleet, scope.region):
         purpose = "to partition a region (outages.partition_image)"
         jobs = _allow("create delete list patch", "batch", "jobs", namespace, purpose)
-        yield FeatureRole("partition", (*jobs, RbacRule("create", "apps", "daemonsets", namespace, purpose)))
-    if fleet.outage_timer:
+        daemon_sets = RbacRule("create", "apps", "daemonsets", namespace, purpose)
+        yield FeatureRole("partition", (*jobs, daemon_sets, dry_run, *_exec_rules(namespace, purpose)))
+    if has_timers(fleet, scope.region):
         purpose = "for the Job that scales a workload back if the runner is lost (outages.timer)"
         jobs = _allow("create delete list", "batch", "jobs", namespace, purpose)
         account = RbacRule("get", "", "serviceaccounts", namespace, purpose, TIMER_ACCOUNT)
-        yield FeatureRole("outage-timer", (*jobs, account))
-        yield FeatureRole("scale-back", tuple(r for r in rules if r.resource.endswith("/scale")), TIMER_ACCOUNT)
+        yield FeatureRole("outage-timer", (*jobs, dry_run, account))
+        yield FeatureRole("scale-back", tuple(r for r in rules if r.resource.endswith("/scale")), for_timer=True)
 
 
-def _workload_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Yield the permissions to restart and scale DNS, the CNI, the database, and operators that would undo that."""
-    dns = scope.fleet.plan.dns
-    deployments = []
-    if scope.has(Capability.DNS_DISRUPTION):
-        deployments.append((dns.namespace, dns.deployment))
-        yield RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server")
-    if scope.cni is not Cni.NATIVE and scope.has(Capability.CNI_DISRUPTION):
-        yield from _allow("delete watch", "", "pods", scope.cni_namespace, "to restart the routing agent of a node")
-        deployments.append((scope.cni_namespace, CONTROL_PLANES[scope.cni]))
-        if (scope.cni, scope.cni_namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]):
-            deployments.append(TIGERA_OPERATOR)
-    if scope.has(Capability.DATABASE_PODS):
-        namespace = scope.database_namespace
-        yield from _allow("delete watch", "", "pods", namespace, "to recreate a database pod")
-        yield RbacRule("get", "", "pods", namespace, "to confirm that a killed container has died")
-        if scope.fleet.provider != "attach":
-            yield RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover")
-        yield RbacRule("list", "apps", "statefulsets", namespace, "to detect an operator or a pending rollout")
-        yield RbacRule("list", "", "persistentvolumeclaims", namespace, "to confirm that the data outlasts its pod")
-        yield RbacRule("get", "", "persistentvolumes", None, "to confirm that the data outlasts its pod")
-        yield from _allow("get update", "apps", "statefulsets/scale", namespace, "to stop a region's database")
+def has_partitions(fleet: Fleet, region: str) -> bool:
+    """Return whether a disruptive run may start partition pods in a region."""
+    return bool(fleet.partition_image) and fleet.may_inject(region, OutageMode.ISOLATION, OutageMode.ONE_WAY)
+
+
+def has_timers(fleet: Fleet, region: str) -> bool:
+    """Return whether a disruptive run may start outage timers in a region."""
+    return fleet.outage_timer and fleet.may_inject(region, OutageMode.PODS)
+
+
+def _precondition_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    """Yield what the guard reads, in the surviving regions too."""
+    yield RbacRule("get", "", "nodes", None, "to confirm that a pod can return to its node")
+    if not scope.has(Capability.DATABASE_PODS):
+        return
+    namespace, purpose = scope.database_namespace, "to confirm that the data outlasts its pod"
+    yield from _allow("get list", "", "persistentvolumeclaims", namespace, purpose)
+    yield RbacRule("get", "", "persistentvolumes", None, purpose)
+    yield from _allow("get watch", "", "pods", namespace, "to confirm that a killed container has died")
+    yield from _allow("get list", "apps", "statefulsets", namespace, "to detect an operator or a pending rollout")
+    if scope.fleet.provider != "attach":
+        yield RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover")
+
+
+def _database_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    """Yield the permissions to kill, delete and scale the database, and to stop an operator that would undo that."""
+    if not scope.has(Capability.DATABASE_PODS):
+        return
+    namespace, may_inject = scope.database_namespace, partial(scope.fleet.may_inject, scope.region)
+    for pod in scope.names.pods:
+        if may_inject(OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN):
+            yield RbacRule("delete", "", "pods", namespace, "to recreate a database pod", pod)
+        if may_inject(OutageMode.PODS, OutageMode.POD_EACH):
+            yield from _exec_rules(namespace, "to kill the processes of a database pod", pod)
+    if may_inject(OutageMode.PODS):
+        for name in scope.names.stateful_sets:
+            yield from _scale_rules("statefulsets", namespace, name)
         if operator := database_of(scope.fleet.plan).operator_in(scope.region):
-            deployments.append(operator)
-    for namespace, name in deployments:
-        yield from _allow("get update", "apps", "deployments/scale", namespace, f"to stop {name} for an outage", name)
+            yield from _scale_rules("deployments", *operator)
+
+
+def _shared_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    """Yield the permissions to restart and scale DNS and the CNI."""
+    fleet, dns = scope.fleet, scope.fleet.plan.dns
+    of_cni = scope.cni is not Cni.NATIVE and scope.has(Capability.CNI_DISRUPTION)
+    if of_cni and fleet.may_inject(scope.region, OutageMode.ROUTING):
+        yield from _allow("delete watch", "", "pods", scope.cni_namespace, "to restart the routing agent of a node")
+    if fleet.chosen_outages:
+        return
+    if scope.has(Capability.DNS_DISRUPTION):
+        yield RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server")
+        yield from _scale_rules("deployments", dns.namespace, dns.deployment)
+    if of_cni:
+        yield from _scale_rules("deployments", scope.cni_namespace, CONTROL_PLANES[scope.cni])
+        if (scope.cni, scope.cni_namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]):
+            yield from _scale_rules("deployments", *TIGERA_OPERATOR)
+
+
+def _scale_rules(resource: str, namespace: str, name: str | None) -> Iterator[RbacRule]:
+    purpose = f"to stop {name or 'the database'} for an outage"
+    yield from _allow("get patch update", "apps", f"{resource}/scale", namespace, purpose, name)
+    purpose = "to find what would undo the outage"
+    yield RbacRule("get", "apps", resource, namespace, purpose, name)
+    yield RbacRule("list", "autoscaling", "horizontalpodautoscalers", namespace, purpose)
 
 
 def drain_rules(namespace: str, node: str | None = None) -> tuple[RbacRule, ...]:
@@ -250,12 +311,13 @@ def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
     purpose = "for the owner with which Kubernetes deletes the probe pods of a killed run"
     owners = _allow("create delete get", "batch", "jobs", namespace, purpose)
     owners += _allow("create get", "", "podtemplates", namespace, purpose)
-    return pods + owners + _exec_rules(namespace, "to run the agent in a probe pod")
+    quotas = RbacRule("list", "", "resourcequotas", namespace, "to check that all probe pods fit", optional=True)
+    return (*pods, *owners, quotas, *_exec_rules(namespace, "to run the agent in a probe pod"))
 
 
-def _exec_rules(namespace: str, purpose: str) -> tuple[RbacRule, ...]:
+def _exec_rules(namespace: str, purpose: str, pod: str | None = None) -> tuple[RbacRule, ...]:
     # Servers before 1.35 check "get" for a WebSocket exec, later ones check "create".
-    return _allow("get create", "", "pods/exec", namespace, purpose)
+    return _allow("get create", "", "pods/exec", namespace, purpose, pod)
 
 
 def _allow(

@@ -3,6 +3,8 @@
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
 from http import HTTPStatus
 from pathlib import Path
 
@@ -11,21 +13,36 @@ import yaml
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
+from meshproof.kube.pods import PROBE_RESOURCES
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import Cni
+from meshproof.polling import poll
 from meshproof.probes.runtime.cni_api import VERSIONS, calico_group
+from meshproof.probes.runtime.footprint import footprint
 from meshproof.probes.runtime.permissions import (
     CILIUM_GLOBAL_NAMESPACE,
+    DISRUPTOR_ACCOUNT,
     RBAC_GROUP,
     TIMER_ACCOUNT,
     VERIFIER_ACCOUNT,
     FeatureRole,
     RbacRule,
+    has_partitions,
+    installed_name,
+    own_priority_class,
 )
 from meshproof.probes.runtime.workloads import client_role
 
 INSTALLATION = "meshproof/rbac"
-"""The label of the generated objects. Its value is the probe namespace, which distinguishes installations."""
+"""The label of the generated objects. Its value is their account's namespace, which distinguishes installations."""
+
+PRIORITY = -1000
+"""Any ordinary pod preempts a probe pod. Below -10, Cluster Autoscaler keeps no node for it."""
+
+QUOTA_RUNS = 3
+"""The quotas have room for the nightly run, a watch and an outage at once."""
+
+DELETION_TIMEOUT = timedelta(seconds=60)
 
 POLICY = "ValidatingAdmissionPolicy"
 _COLLECTIONS = {
@@ -37,16 +54,49 @@ _COLLECTIONS = {
     "ClusterRole": (f"{RBAC_GROUP}/v1", "clusterroles"),
     f"{POLICY}Binding": ("admissionregistration.k8s.io/v1", "validatingadmissionpolicybindings"),
     POLICY: ("admissionregistration.k8s.io/v1", "validatingadmissionpolicies"),
+    "ResourceQuota": ("v1", "resourcequotas"),
+    "PriorityClass": ("scheduling.k8s.io/v1", "priorityclasses"),
 }
 """API version and resource by kind, in the order of deletion: the policy outlasts the roles that it restricts."""
 
 _NETWORK_POLICIES = {"NetworkPolicy": "networkpolicies", "CiliumNetworkPolicy": "ciliumnetworkpolicies"}
 
 
+@dataclass(frozen=True)
+class Account:
+    """A ServiceAccount. The objects of a run's account are applied and revoked without touching another's."""
+
+    namespace: str
+    name: str
+
+    @property
+    def user(self) -> str:
+        """The name under which the API server authenticates it."""
+        return f"system:serviceaccount:{self.namespace}:{self.name}"
+
+    def qualify(self, name: str) -> str:
+        """Return the name of one of its roles or policies."""
+        return installed_name(self.namespace, f"meshproof-{name}")
+
+
+def account_of(fleet: Fleet) -> Account:
+    """Return the disruptor if the fleet allows disruption, and otherwise the verifier."""
+    if Capability.DISRUPTION in fleet.capabilities:
+        return Account(fleet.outage_namespace, DISRUPTOR_ACCOUNT)
+    return Account(fleet.probe_namespace, VERIFIER_ACCOUNT)
+
+
+def outage_namespace(fleet: Fleet, region: str) -> KubeObject:
+    """Build the Namespace of the disruptor. Unlike the probe namespace, it is deleted when the account is revoked."""
+    namespace = _object(account_of(fleet), "Namespace", fleet.outage_namespace)
+    level = "privileged" if has_partitions(fleet, region) else "restricted"
+    namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] = level
+    return namespace
+
+
 def probe_namespace(fleet: Fleet) -> KubeObject:
     """Build the probe Namespace, with the strictest Pod Security level that admits this fleet's pods."""
-    partitions = fleet.partition_image and Capability.DISRUPTION in fleet.capabilities
-    privileged = partitions or Capability.NODE_PROBES in fleet.effective_capabilities
+    privileged = Capability.NODE_PROBES in fleet.effective_capabilities
     labels = {"pod-security.kubernetes.io/enforce": "privileged" if privileged else "restricted"}
     labels[OWNED] = "false"  # applying the manifest makes a temporary namespace permanent
     metadata: KubeObject = {"name": fleet.probe_namespace, "labels": labels}
@@ -55,67 +105,101 @@ def probe_namespace(fleet: Fleet) -> KubeObject:
     return {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}
 
 
+def limit_objects(fleet: Fleet, region: str, *, own_namespace: bool = True) -> Iterator[KubeObject]:
+    """Yield the PriorityClass of the probe pods, and the ResourceQuotas that bound the objects of runs.
+
+    In a namespace with other workloads, a quota can tell the probe pods apart only by that class.
+    """
+    if Capability.PROBE_PODS not in fleet.effective_capabilities:
+        return
+    account, name = account_of(fleet), own_priority_class(fleet)
+    own_class = not fleet.pod_settings.priority_class
+    if own_class:
+        yield _object(account, "PriorityClass", name) | {"value": PRIORITY, "preemptionPolicy": "Never"}
+    for namespace, counts in footprint(fleet, region, fleet.plan.region(region).node_counts[-1]).items():
+        hard = {resource: str(QUOTA_RUNS * counts["pods"]) for resource in counts}  # repetitions add Services
+        if own_namespace and namespace == fleet.probe_namespace:
+            yield _object(account, "ResourceQuota", account.qualify("objects"), namespace) | {"spec": {"hard": hard}}
+        elif own_class:
+            scope = {"scopeName": "PriorityClass", "operator": "In", "values": [name]}
+            spec = {"hard": {"pods": hard["pods"]}, "scopeSelector": {"matchExpressions": [scope]}}
+            yield _object(account, "ResourceQuota", name, namespace) | {"spec": spec}
+
+
 def rbac_objects(
-    fleet: Fleet, roles: Sequence[FeatureRole], runner: tuple[str, str] | None = None
+    fleet: Fleet, roles: Sequence[FeatureRole], account: Account, *others: Account
 ) -> Iterator[KubeObject]:
     """Yield the ServiceAccounts, then a Role or ClusterRole and its binding for each scope of each role.
 
-    `runner` is the (namespace, name) of another ServiceAccount that gets the verifier's roles.
+    `others` exist already, and get the roles of `account` too.
     """
-    for account in dict.fromkeys(role.account for role in roles):
-        yield _object(fleet, "ServiceAccount", account, fleet.probe_namespace)
+    timer = Account(fleet.outage_namespace, TIMER_ACCOUNT)
+    for each in dict.fromkeys(timer if role.for_timer else account for role in roles):
+        yield _object(account, "ServiceAccount", each.name, each.namespace)
     for role in roles:
-        name, accounts = installed_name(fleet, f"meshproof-{role.name}"), _accounts(fleet, role.account, runner)
+        name, subjects = account.qualify(role.name), [timer] if role.for_timer else [account, *others]
         for namespace in dict.fromkeys(rule.namespace for rule in role.rules):
             kind = "Role" if namespace else "ClusterRole"
             rules = [rule for rule in role.rules if rule.namespace == namespace]
             purposes = "; ".join(dict.fromkeys(rule.purpose for rule in rules))
-            granted = _object(fleet, kind, name, namespace) | {"rules": _policy_rules(rules)}
+            granted = _object(account, kind, name, namespace) | {"rules": _policy_rules(rules)}
             granted["metadata"]["annotations"] = {"kubernetes.io/description": f"Needed {purposes}."}
             yield granted
-            yield _object(fleet, f"{kind}Binding", name, namespace) | {
+            yield _object(account, f"{kind}Binding", name, namespace) | {
                 "roleRef": {"apiGroup": RBAC_GROUP, "kind": kind, "name": name},
-                "subjects": [{"kind": "ServiceAccount", "name": each, "namespace": home} for home, each in accounts],
+                "subjects": [
+                    {"kind": "ServiceAccount", "name": each.name, "namespace": each.namespace} for each in subjects
+                ],
             }
 
 
 def admission_objects(
-    fleet: Fleet, roles: Sequence[FeatureRole], runner: tuple[str, str] | None = None
+    fleet: Fleet, roles: Sequence[FeatureRole], account: Account, *others: Account
 ) -> Iterator[KubeObject]:
-    """Yield the ValidatingAdmissionPolicy that limits the verifier to the pods of this fleet, then its binding."""
-    enabled, client = fleet.effective_capabilities, client_role(fleet)
-    partition = fleet.partition_image if Capability.DISRUPTION in enabled else None
+    """Yield the ValidatingAdmissionPolicy that limits the accounts to the pods of this fleet, then its binding."""
+    users = json.dumps([each.user for each in (account, *others)])
+    values = _admission_values(fleet, roles)
+    spec = yaml.safe_load(Path(__file__).with_name("admission.yaml").read_bytes())
+    spec["matchConditions"] = [{"name": account.name, "expression": f"request.userInfo.username in {users}"}]
+    spec["variables"][:0] = [{"name": key, "expression": json.dumps(value)} for key, value in values.items()]
+    name = account.qualify("probe-pods")
+    yield _object(account, POLICY, name) | {"spec": spec}
+    yield _object(account, f"{POLICY}Binding", name) | {"spec": {"policyName": name, "validationActions": ["Deny"]}}
+
+
+def _admission_values(fleet: Fleet, roles: Sequence[FeatureRole]) -> dict[str, object]:
+    enabled, client, settings = fleet.effective_capabilities, client_role(fleet), fleet.pod_settings
     capabilities = {
         "NET_RAW": Capability.NODE_PROBES in enabled,
         "SYS_ADMIN": Capability.WORKLOAD_PROBES in enabled,
         "SYS_PTRACE": Capability.WORKLOAD_PROBES in enabled,
-        "NET_ADMIN": partition,
     }
     # A role that creates pods needs its other verbs only for those, but RBAC cannot say so.
     others = [role for role in roles if ("create", "pods") not in ((rule.verb, rule.resource) for rule in role.rules)]
-    rules = [rule for role in others for rule in role.rules]
-    values = {
+
+    def targets(verb: str, resource: str) -> list[str]:
+        rules = (rule for role in others for rule in role.rules if (rule.verb, rule.resource) == (verb, resource))
+        return sorted({f"{rule.namespace}/{rule.name or '*'}" for rule in rules})
+
+    return {
         "probeNamespace": fleet.probe_namespace,
-        "images": [fleet.probe_image, *([partition] if partition else [])],
+        "image": fleet.probe_image,
         "serviceAccounts": ["default", *([client.service_account] if client and client.service_account else [])],
-        "priorityClass": fleet.pod_settings.priority_class or "",
-        "timerAccount": TIMER_ACCOUNT if any(role.account == TIMER_ACCOUNT for role in roles) else "",
-        "hostNetwork": any(capabilities.values()),
+        "priorityClass": settings.priority_class or own_priority_class(fleet),
+        # A request defaults to its limit.
+        "requests": PROBE_RESOURCES["requests"] | dict(settings.limits) | dict(settings.requests),
+        "limits": dict(settings.limits) if settings.requests or settings.limits else PROBE_RESOURCES["limits"],
         "capabilities": [name for name, allowed in capabilities.items() if allowed],
-        "execNamespaces": sorted({r.namespace for r in rules if r.namespace and r.resource == "pods/exec"}),
-        "deleteNamespaces": sorted({r.namespace or "" for r in rules if (r.verb, r.resource) == ("delete", "pods")}),
+        "execTargets": targets("create", "pods/exec"),
+        "deleteTargets": targets("delete", "pods"),
+        "outageNamespace": fleet.outage_namespace if Capability.DISRUPTION in enabled else "",
+        "timerAccount": TIMER_ACCOUNT,
+        "partitionImage": fleet.partition_image if any(role.name == "partition" for role in roles) else "",
     }
-    users = [f"system:serviceaccount:{home}:{each}" for home, each in _accounts(fleet, VERIFIER_ACCOUNT, runner)]
-    spec = yaml.safe_load(Path(__file__).with_name("admission.yaml").read_bytes())
-    spec["matchConditions"] = [{"name": "verifier", "expression": f"request.userInfo.username in {json.dumps(users)}"}]
-    spec["variables"][:0] = [{"name": key, "expression": json.dumps(value)} for key, value in values.items()]
-    name = installed_name(fleet, "meshproof-probe-pods")
-    yield _object(fleet, POLICY, name) | {"spec": spec}
-    yield _object(fleet, f"{POLICY}Binding", name) | {"spec": {"policyName": name, "validationActions": ["Deny"]}}
 
 
 def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) -> list[str]:
-    """Create or update the objects, then delete the installation's other roles, bindings and policies.
+    """Create or update the objects, then delete the installation's others, except its Namespace.
 
     Returns:
         The deleted objects, as "KIND NAME".
@@ -131,13 +215,25 @@ def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) ->
             cluster.patch(path, each)
             continue
         cluster.create(collection, each)
-    for kind in (kind for kind, (version, _) in _COLLECTIONS.items() if version != "v1"):
+    for kind in (kind for kind in _COLLECTIONS if kind != "Namespace"):
         with suppress_status(HTTPStatus.NOT_FOUND):  # the cluster may be too old for admission policies
             for each in cluster.items(_collection(kind), labelSelector=f"{INSTALLATION}={installation}"):
                 name = each["metadata"]["name"]
                 if (path := f"{_collection(kind, each['metadata'].get('namespace'))}/{name}") not in paths:
                     cluster.delete(path)
                     deleted.append(f"{kind} {name}")
+    return deleted
+
+
+def revoke(cluster: Cluster, installation: str) -> list[str]:
+    """Delete an installation, which invalidates the tokens of its accounts. Returns and raises as `apply`."""
+    deleted = apply(cluster, installation, []) + apply_network_policies(cluster, installation, [])
+    labelled = cluster.items(_collection("Namespace"), labelSelector=f"{INSTALLATION}={installation}")
+    if any(each["metadata"]["name"] == installation for each in labelled):
+        with suppress_status(HTTPStatus.CONFLICT):  # it is terminating already
+            cluster.delete(f"{_collection('Namespace')}/{installation}")
+        poll(lambda: not cluster.has_namespace(installation), within=DELETION_TIMEOUT)  # it may be granted again
+        deleted.append(f"Namespace {installation}")
     return deleted
 
 
@@ -187,23 +283,15 @@ def _collection(kind: str, namespace: str | None = None) -> str:
     return f"/{'apis' if '/' in version else 'api'}/{version}{scope}/{resource}"
 
 
-def installed_name(fleet: Fleet, name: str) -> str:
-    """Return an object's name, such that installations with different probe namespaces do not replace each other's."""
-    return name + ("" if fleet.probe_namespace == "meshproof" else f"-{fleet.probe_namespace}")
-
-
-def _accounts(fleet: Fleet, account: str, runner: tuple[str, str] | None) -> list[tuple[str, str]]:
-    return [(fleet.probe_namespace, account), *([runner] if runner and account == VERIFIER_ACCOUNT else [])]
-
-
-def installed_metadata(fleet: Fleet, name: str, namespace: str | None) -> KubeObject:
+def installed_metadata(installation: str, name: str, namespace: str | None) -> KubeObject:
     """Build the metadata of an object of the manifest."""
     scope = {"namespace": namespace} if namespace else {}
-    return {"name": name, **scope, "labels": {INSTALLATION: fleet.probe_namespace}}
+    return {"name": name, **scope, "labels": {INSTALLATION: installation}}
 
 
-def _object(fleet: Fleet, kind: str, name: str, namespace: str | None = None) -> KubeObject:
-    return {"apiVersion": _COLLECTIONS[kind][0], "kind": kind, "metadata": installed_metadata(fleet, name, namespace)}
+def _object(account: Account, kind: str, name: str, namespace: str | None = None) -> KubeObject:
+    metadata = installed_metadata(account.namespace, name, namespace)
+    return {"apiVersion": _COLLECTIONS[kind][0], "kind": kind, "metadata": metadata}
 
 
 def _policy_rules(rules: Iterable[RbacRule]) -> list[dict[str, list[str]]]:

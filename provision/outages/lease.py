@@ -209,6 +209,16 @@ def has_lease(handle: ClusterHandle, within: timedelta = timedelta(0)) -> bool:
         return bool(_when_available(partial(_read, api), within))
 
 
+def lease_in_use(api: Cluster) -> str:
+    """Describe a Lease that has a holder or records, readable or not; "" for any other, or none. Raises ApiError."""
+    lease = _read(api)
+    if holder := _holder_of(lease):
+        return f"{_describe(api.region)} is held by {holder}"
+    if _annotations(lease).get(ROLLBACKS, "[]") != "[]":
+        return f"{_describe(api.region)} has rollbacks"
+    return ""
+
+
 def wait_for_expiry(handle: ClusterHandle) -> KubeObject:
     """Return the Lease once it has expired; {} if there is none. Raises LeaseHeldError as soon as it is renewed."""
     with connected(handle, OutageError) as api:

@@ -59,7 +59,7 @@ def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
     """Plan an isolation or one-way outage. No rule is loaded unless every node has a working pod."""
     name = jobs.unique_name("partition")
     partitions = tuple(
-        NftPartition(handle.region, handle.kubeconfig, handle.context, fleet.probe_namespace, name)
+        NftPartition(handle.region, handle.kubeconfig, handle.context, fleet.outage_namespace, name)
         for handle in map(fleet.cluster, request.regions)
     )
     started = time.monotonic()

@@ -66,7 +66,7 @@ def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:
     """Name a timer if the fleet uses them, so that the journal knows the Job before it exists."""
     if not fleet.outage_timer:
         return workload
-    return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.probe_namespace)
+    return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.outage_namespace)
 
 
 def timer_template(fleet: Fleet, name: str, path: str, replicas: int, delay: timedelta) -> KubeObject:

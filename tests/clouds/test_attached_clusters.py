@@ -80,7 +80,7 @@ def replicas(region):
 
 
 def leftovers(region):
-    return kubectl(region, "get", "jobs,daemonsets,pods", "-n", "meshproof", "-o=name")
+    return kubectl(region, "get", "jobs,daemonsets,pods", "-n", "meshproof-outages", "-o=name")
 
 
 def nft_tables(region):
@@ -90,7 +90,7 @@ def nft_tables(region):
 
 @pytest.fixture(scope="module")
 def file(shared_lab, tmp_path_factory):
-    """An environment file without a provider, with the verifier's token. `kubectl` is the administrator's."""
+    """An environment file without a provider, with the disruptor's token. `kubectl` is the administrator's."""
     home, lab = tmp_path_factory.mktemp("home"), shared_lab.get(LabSpec(KUBEADM, regions=2, database=True))
     with pytest.MonkeyPatch.context() as patch:
         (home / "kubectl").symlink_to(rootfs.path() / "usr/local/bin/kubectl")
@@ -105,6 +105,11 @@ def file(shared_lab, tmp_path_factory):
         with (home / "rbac.yaml").open("w") as manifest, redirect_stdout(manifest):
             assert main(["rbac", str(home / "foreign.yaml"), "--region", EAST, "--disruption"]) == 0
         kubectl(EAST, "apply", "-f", manifest.name)
+        admin = f"--kubeconfig={os.environ['KUBECONFIG']}"
+        assert main(["rbac", str(home / "foreign.yaml"), "--region", WEST, "--disruption", "--apply", admin]) == 0
+        assert main(["rbac", str(home / "foreign.yaml"), "--apply", admin]) == 0  # revokes the lab's own outage roles
+        assert main(["kubeconfig", str(home / "foreign.yaml"), "--disruption", admin, f"-o{home / 'disruptor'}"]) == 0
+        (home / "foreign.yaml").write_text(yaml.safe_dump(data | {"kubeconfig": "disruptor"}))
         yield home / "foreign.yaml"
     shared_lab.stop()  # the tests do not restore its RBAC and DNS
 
@@ -185,7 +190,7 @@ def test_unused_timer_is_deleted(fleet):
 
 
 def test_no_scale_down_if_timer_lacks_permission(outages):
-    kubectl(WEST, "delete", "rolebinding/meshproof-scale-back", "-n", WEST)
+    kubectl(WEST, "delete", "rolebinding/meshproof-scale-back-meshproof-outages", "-n", WEST)
     generation = ("get", "statefulset/cockroachdb", "-n", WEST, "-o=jsonpath={.metadata.generation}")
     before = kubectl(WEST, *generation)
     with pytest.raises(OutageError, match="403: Forbidden"):

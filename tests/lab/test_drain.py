@@ -47,8 +47,7 @@ def test_kubernetes_deletes_the_pods_of_a_dead_runner(fleet, kubectl):
 
 @pytest.mark.timeout(600)  # a whole run, with repetitions
 def test_a_worker_is_drained_during_a_run_and_a_watch(lab, kubectl, tmp_path):
-    taken = kubectl("get", "pods", "-n", EAST, "-o=jsonpath={..nodeName}").split()
-    (worker,) = {f"{EAST}-node-2", f"{EAST}-node-3"}.difference(taken)
+    worker = f"{EAST}-node-3"
     on_worker = f"--field-selector=spec.nodeName={worker}"
     kubectl("delete", "pods", "-n", "default", on_worker)  # the lab's sample pods have no controller
     argv = [sys.executable, "-m", "meshproof", "run", lab.folder.environment, "-m", "not disruptive", "-n0"]

@@ -1,6 +1,6 @@
-"""`meshproof rbac` and `kubeconfig`: the verifier's ServiceAccount, roles, admission policy and expiring tokens.
+"""`meshproof rbac` and `kubeconfig`: the ServiceAccounts of runs, their roles and limits, and expiring tokens.
 
-These commands set up the verifier, and so need more permissions than it has.
+These commands set up those accounts, and so need more permissions than they have.
 """
 
 import re
@@ -16,6 +16,8 @@ from pathlib import Path
 import click
 import yaml
 
+from meshproof.analysis.policy.model import Direction
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.errors import ApiError, suppress_status
@@ -26,18 +28,21 @@ from meshproof.model.tier import Tier
 from meshproof.model.values import Duration
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
-from meshproof.probes.preflight import agents_namespace, roles
+from meshproof.probes.preflight import agents_namespace, database_names, roles
 from meshproof.probes.runtime import rbac as manifest
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import SERVED_GROUP, STORED_GROUP, calico_group
+from meshproof.probes.runtime.namespace import is_owned, read_namespace
 from meshproof.probes.runtime.network_policy import Destination, network_policies
-from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT
+from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT, DatabaseNames
 from meshproof.provision.connection import connected
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret
+from meshproof.provision.outages.lease import lease_in_use
 from meshproof.provision.provider import allow_disruption
 from meshproof.provision.providers.attach import cluster_handles, planned_fleet
+from meshproof.scenarios.survival.experiments import OutageSelection
 
 kubeconfig_option = click.option(
     "--kubeconfig",
@@ -49,6 +54,7 @@ kubeconfig_option = click.option(
 _NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
 
 HEADER = b"# Written by `meshproof kubeconfig`. Run that command again to renew the tokens.\n"
+DISRUPTOR_HEADER = b"# Written by `meshproof kubeconfig --disruption`. Revoke its account after the outage.\n"
 MIN_LIFETIME, MAX_LIFETIME = timedelta(minutes=10), timedelta(days=30)
 """The API server issues no token for less than the minimum."""
 
@@ -70,20 +76,22 @@ def administrator(handle: ClusterHandle) -> Iterator[Cluster]:
             ) from None
 
 
-def _account(_context: click.Context, _parameter: click.Parameter, value: str | None) -> tuple[str, str] | None:
+def _account(_context: click.Context, _parameter: click.Parameter, value: str | None) -> manifest.Account | None:
     if value is None:
         return None
     if not (match := re.fullmatch(rf"({_NAMESPACE}):([a-z0-9.-]+)", value)):
         raise click.BadParameter("expected NAMESPACE:NAME, such as meshproof-nightly:runner")
-    return match[1], match[2]
+    return manifest.Account(match[1], match[2])
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--apply", is_flag=True, help="Apply it to the clusters, and revoke the roles that it no longer has.")
+@click.option("--revoke", is_flag=True, help="Delete the ServiceAccount and its objects, which ends its tokens.")
 @click.option("--region", metavar="NAME", help="Only this cluster. Needed to print a manifest that differs by region.")
-@click.option("--disruption", is_flag=True, help="Use the tier disruption, which `run --allow-disruption` needs.")
-@click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
+@click.option("--disruption", is_flag=True, help="For the separate ServiceAccount of `run --allow-disruption`.")
+@click.option("--outage", metavar="NAME", multiple=True, help="With --disruption, grant only this outage. Repeatable.")
+@click.option("--no-namespace", is_flag=True, help="Omit the Namespace, because you manage it yourself.")
 @click.option("--no-admission-policy", is_flag=True, help="Omit the policy that admits only the probe pods.")
 @click.option("--no-network-policy", is_flag=True, help="Omit the network policies that allow the probes' traffic.")
 @click.option("--calico-v3", is_flag=True, help="Print Calico's policies in projectcalico.org/v3, for native v3 CRDs.")
@@ -97,44 +105,62 @@ def _account(_context: click.Context, _parameter: click.Parameter, value: str | 
 def rbac(
     file: Path,
     apply: bool,
+    revoke: bool,
     region: str | None,
     disruption: bool,
+    outage: tuple[str, ...],
     no_namespace: bool,
     no_admission_policy: bool,
     no_network_policy: bool,
     calico_v3: bool,
-    serviceaccount: tuple[str, str] | None,
+    serviceaccount: manifest.Account | None,
     kubeconfig_path: Path | None,
 ) -> None:
     """Print the ServiceAccount, roles, admission policy and network policies for the tier and features of FILE.
 
     Its header says what the ServiceAccount can do. No cluster is contacted without --apply, which creates network
-    policies only where another policy restricts the probes.
+    policies only where another policy restricts the probes. Nothing is changed while an outage may be in effect.
     """
+    if apply and revoke:
+        raise click.UsageError("Pass either --apply or --revoke.")
+    if outage and not disruption:
+        raise click.UsageError("--outage needs --disruption.")
+    if serviceaccount and disruption:
+        raise click.UsageError("Disruption has its own ServiceAccount, so it cannot be bound with --serviceaccount.")
     environment = load_environment(file, kubeconfigs=False)
     fleet = planned_fleet(environment)
     if disruption:
-        fleet = allow_disruption(fleet, fleet.plan.name)
+        fleet = OutageSelection(names=outage).restrict(allow_disruption(fleet, fleet.plan.name))
+    account = manifest.account_of(fleet)
+    accounts = [account, *filter(None, [serviceaccount])]
     choices = f"one of {', '.join(each.region for each in fleet.clusters)}"
     handles = [each for each in cluster_handles(environment, kubeconfig_path) if region in (None, each.region)]
     if kubeconfig_path:
         _require_distinct_contexts(handles)
     if not handles:
         raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
+    if revoke:
+        _revoke(handles, account)
+        return
+    if disruption and fleet.tier < Tier.PROBES:
+        raise ProvisionError("outages are measured from probe pods", where=str(file), expected="tier: probes or higher")
 
-    def objects(region: str, agents: str | None = None) -> list[KubeObject]:
-        granted = roles(fleet, region, agents)
+    def objects(region: str, agents: str | None = None, names: DatabaseNames | None = None) -> list[KubeObject]:
+        granted = roles(fleet, region, agents, names)
+        namespace = manifest.outage_namespace(fleet, region) if disruption else manifest.probe_namespace(fleet)
         return [
-            *(() if no_namespace else [manifest.probe_namespace(fleet)]),
-            *(() if no_admission_policy else manifest.admission_objects(fleet, granted, serviceaccount)),
-            *manifest.rbac_objects(fleet, granted, serviceaccount),
+            *(() if no_namespace else [namespace]),
+            *(() if no_admission_policy else manifest.admission_objects(fleet, granted, *accounts)),
+            *(() if disruption else manifest.limit_objects(fleet, region, own_namespace=not no_namespace)),
+            *manifest.rbac_objects(fleet, granted, *accounts),
         ]
 
     def printed(region: str) -> list[KubeObject]:
         group = SERVED_GROUP if calico_v3 else STORED_GROUP
-        return objects(region) + ([] if no_network_policy else network_policies(fleet, region, calico_group=group))
+        policies = network_policies(fleet, region, only=_timer_traffic(fleet), calico_group=group)
+        return objects(region) + ([] if no_network_policy else policies)
 
-    warning = list(_warning(fleet.tier, restricted=not no_admission_policy))
+    warning = list(_warning(fleet, restricted=not no_admission_policy))
     if not apply:
         first, *others = (printed(each.region) for each in handles)
         if any(each != first for each in others):
@@ -142,6 +168,7 @@ def rbac(
         click.echo("\n".join(f"# {line}" for line in warning))
         click.echo(yaml.safe_dump_all(first, sort_keys=False, explicit_start=True, width=120), nl=False)
         return
+    _require_no_outage(handles)
     click.echo("\n".join(warning))
     for handle in handles:
         with administrator(handle) as cluster:
@@ -152,12 +179,42 @@ def rbac(
                     expected="Kubernetes 1.30 or later",
                     remedy="pass --no-admission-policy",
                 )
-            if not no_namespace:
+            if disruption:
+                _require_outage_namespaces(cluster, fleet, creates=not no_namespace)
+            elif not no_namespace:
                 _require_own_namespace(cluster, fleet.probe_namespace)
             agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
-            deleted = manifest.apply(cluster, fleet.probe_namespace, applied := objects(handle.region, agents))
+            applied = objects(handle.region, agents, database_names(fleet, cluster))
+            deleted = manifest.apply(cluster, account.namespace, applied)
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
     _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy)
+
+
+def _require_no_outage(handles: Sequence[ClusterHandle]) -> None:
+    """Any change of a role or policy could be one that a rollback depends on. A Lease that is unread raises, too."""
+    for handle in handles:
+        with administrator(handle) as cluster:
+            if observed := lease_in_use(cluster):
+                raise ProvisionError(
+                    "an outage may be in effect, and its rollback needs the current permissions",
+                    observed=observed,
+                    remedy="wait for that run to end; if it was killed, run `meshproof heal FILE`",
+                )
+
+
+def _revoke(handles: Sequence[ClusterHandle], account: manifest.Account) -> None:
+    def revoke_in(handle: ClusterHandle) -> None:
+        with administrator(handle) as cluster:
+            deleted = manifest.revoke(cluster, account.namespace)
+        click.echo(f"{handle.region}: deleted {len(deleted)} objects of {account.namespace}/{account.name}")
+
+    _require_no_outage(handles)
+    map_concurrently(revoke_in, handles)
+
+
+def _timer_traffic(fleet: Fleet) -> set[tuple[str, Direction]] | None:
+    """Return all that the disruptor's network policies cover; None for the verifier, which has those of the probes."""
+    return {(fleet.outage_namespace, Direction.EGRESS)} if Capability.DISRUPTION in fleet.capabilities else None
 
 
 def _admit_probes(fleet: Fleet, *, revoke: bool) -> None:
@@ -170,7 +227,7 @@ def _admit_probes(fleet: Fleet, *, revoke: bool) -> None:
         region = handle.region
         with administrator(handle) as cluster:
             policies = _needed_policies(fleet, region, cluster, traffic) if traffic else []
-            deleted = manifest.apply_network_policies(cluster, fleet.probe_namespace, policies)
+            deleted = manifest.apply_network_policies(cluster, manifest.account_of(fleet).namespace, policies)
         for each in policies:
             click.echo(f"{region}: applied {each['kind']} {each['metadata']['namespace']}/{each['metadata']['name']}")
         for name in deleted:
@@ -193,7 +250,7 @@ def _needed_policies(fleet: Fleet, region: str, cluster: Cluster, traffic: Probe
     return network_policies(
         fleet,
         region,
-        only=restricted,
+        only=_timer_traffic(fleet) or restricted,
         engine=traffic.engine(region),
         calico_group=calico_group(cluster),
         api_servers=list(_api_servers(cluster)),
@@ -228,9 +285,30 @@ def _require_own_namespace(cluster: Cluster, name: str) -> None:
         )
 
 
-def _warning(tier: Tier, *, restricted: bool) -> Iterator[str]:
-    yield f"WARNING: At the tier {tier}, anyone who has the verifier's token can:"
+def _require_outage_namespaces(cluster: Cluster, fleet: Fleet, *, creates: bool) -> None:
+    probes = read_namespace(cluster, fleet.probe_namespace)
+    if not probes or is_owned(probes):
+        raise ProvisionError(
+            f"the probe pods of an outage need the permanent namespace {fleet.probe_namespace}",
+            where=cluster.region,
+            remedy="run `meshproof rbac FILE --apply` first",
+        )
+    existing = read_namespace(cluster, fleet.outage_namespace)
+    if creates and existing and manifest.INSTALLATION not in (existing.get("labels") or {}):
+        raise ProvisionError(
+            f"namespace {fleet.outage_namespace} was not created by this command, and --revoke would delete it",
+            where=cluster.region,
+            remedy="pass --no-namespace",
+        )
+
+
+def _warning(fleet: Fleet, *, restricted: bool) -> Iterator[str]:
+    tier = fleet.tier
+    yield f"WARNING: At the tier {tier}, anyone who has the {manifest.account_of(fleet).name}'s token can:"
     yield from (f"  - {each.grants}" for each in Tier if each <= tier)
+    if Capability.DISRUPTION in fleet.capabilities:
+        outages = ", ".join(each.name for each in fleet.chosen_outages) or "every disruption that the file enables"
+        yield f"  - inject {outages}; killing database pods takes exec, which gives it their keys and data"
     if tier >= Tier.PROBES and not restricted:
         yield "Without the admission policy, they can create any pod where probes run, and exec into any pod there."
 
@@ -248,23 +326,30 @@ def _lifetime(_context: click.Context, _parameter: click.Parameter, value: str) 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option(
-    "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), default="verifier.kubeconfig", help="The file."
+    "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), help="The file.  [default: ACCOUNT.kubeconfig]"
 )
+@click.option("--disruption", is_flag=True, help="For the ServiceAccount disruptor, not for the verifier.")
 @click.option("--duration", default="8h", callback=_lifetime, help="The tokens' lifetime, from 10m to 720h.")
 @kubeconfig_option
-def kubeconfig(file: Path, output: Path, duration: timedelta, kubeconfig_path: Path | None) -> None:
+def kubeconfig(
+    file: Path, output: Path | None, disruption: bool, duration: timedelta, kubeconfig_path: Path | None
+) -> None:
     """Write a kubeconfig for the ServiceAccount of `meshproof rbac`, with a context for each region of FILE.
 
     Its tokens expire, and only you can read it. An existing file is replaced only if this command wrote it.
     """
-    if output.exists() and not (output.is_file() and output.read_bytes().startswith(HEADER)):
-        raise ProvisionError(f"{output} was not written by this command", remedy="name another file with --output")
     environment = load_environment(file, kubeconfigs=False)
+    fleet = planned_fleet(environment)
+    account = manifest.account_of(allow_disruption(fleet, fleet.plan.name) if disruption else fleet)
+    output, header = output or Path(f"{account.name}.kubeconfig"), DISRUPTOR_HEADER if disruption else HEADER
+    if output.exists() and not (output.is_file() and output.read_bytes().startswith(header)):
+        what = f"{output} was not written by this command for the {account.name}"
+        raise ProvisionError(what, remedy="name another file with --output")
     clusters, users, contexts, expiries = [], [], [], []
     _require_distinct_contexts(handles := cluster_handles(environment, kubeconfig_path))
     for handle in handles:
         with administrator(handle) as cluster:
-            token = _request_token(cluster, environment.probes.namespace, duration)
+            token = _request_token(cluster, account, duration)
             source = read_kubeconfig(handle.kubeconfig).cluster(handle.context)
         settings = {
             "server": source.server,
@@ -278,21 +363,21 @@ def kubeconfig(file: Path, output: Path, duration: timedelta, kubeconfig_path: P
         contexts.append({"name": name, "context": {"cluster": name, "user": name}})
         expiries.append(token["expirationTimestamp"])  # an API server may shorten the lifetime
     document = {"apiVersion": "v1", "kind": "Config", "clusters": clusters, "users": users, "contexts": contexts}
-    write_secret(output, HEADER + yaml.safe_dump(document, sort_keys=False).encode())
+    write_secret(output, header + yaml.safe_dump(document, sort_keys=False).encode())
     named = environment.kubeconfig or any(region.kubeconfig for region in environment.regions)
     usage = f"Name it in the kubeconfig keys of {file}" if named else f"Use it with KUBECONFIG={output}"
     click.echo(f"Wrote {output}, which expires at {min(expiries)}. {usage}.", err=True)
 
 
-def _request_token(cluster: Cluster, namespace: str, lifetime: timedelta) -> KubeObject:
+def _request_token(cluster: Cluster, account: manifest.Account, lifetime: timedelta) -> KubeObject:
     """Return the status of a TokenRequest. Raises ApiError, or ProvisionError if the ServiceAccount is missing."""
     spec = {"expirationSeconds": int(lifetime.total_seconds())}
     request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
-    path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{VERIFIER_ACCOUNT}/token"
+    path = f"/api/v1/namespaces/{account.namespace}/serviceaccounts/{account.name}/token"
     with suppress_status(HTTPStatus.NOT_FOUND):
         return dict(cluster.create(path, request)["status"])
     raise ProvisionError(
-        f"ServiceAccount {namespace}/{VERIFIER_ACCOUNT} does not exist",
+        f"ServiceAccount {account.namespace}/{account.name} does not exist",
         where=cluster.region,
-        remedy="run `meshproof rbac FILE --apply` first",
+        remedy=f"run `meshproof rbac FILE{'' if account.name == VERIFIER_ACCOUNT else ' --disruption'} --apply` first",
     )

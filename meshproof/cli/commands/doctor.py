@@ -38,6 +38,7 @@ from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers
+from meshproof.scenarios.survival.experiments import OutageSelection
 
 _HEADINGS = {
     "tested": "Would be tested",
@@ -54,10 +55,13 @@ _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--disruption", is_flag=True, help="Assume `run --allow-disruption`. Nothing is disrupted.")
 @click.option("--outages", type=click.Choice(["needed", "all"]), default="needed", help="As for `run`.")
+@click.option("--outage", metavar="NAME", multiple=True, help="Check the permissions for only this outage.")
 @click.option("--gate", "level", type=click.Choice(["must", "all"]), default="must", help="As for `run`.")
 @click.option("-v", "--verbose", is_flag=True, help="Also list the requirements that are tested or not applicable.")
 @json_option
-def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool, as_json: bool) -> int:
+def doctor(
+    file: Path, disruption: bool, outages: str, outage: tuple[str, ...], level: str, verbose: bool, as_json: bool
+) -> int:
     """Check API access, RBAC, pod admission and network policy, and show what a run of FILE would test.
 
     Nothing is changed. Exits with 4 if a prerequisite is missing, otherwise with the gate's code for a run that
@@ -67,8 +71,8 @@ def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool
         status.stage("checking the clusters")
         environment = load_environment(file)
         fleet = connect_existing(environment)
-        if disruption:
-            fleet = provider.allow_disruption(fleet, fleet.plan.name)
+        if disruption or outage:
+            fleet = OutageSelection(names=outage).restrict(provider.allow_disruption(fleet, fleet.plan.name))
         with closing(Clusters(fleet, "doctor")) as clusters:
             diagnostics, limits = _examine(clusters, shlex.quote(str(file)))
     results = predict_coverage(fleet, all_outages=outages == "all", limits=limits)
@@ -120,7 +124,7 @@ def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]]
         preflight.require_permissions(clusters, cluster, file)
         found.append(Diagnostic("ok", "required RBAC permissions"))
         for rule in preflight.denied_optional_rules(clusters, cluster):
-            command = preflight.grant_command(clusters, cluster.region, file)
+            command = preflight.permission_remedy(clusters.fleet, cluster.region, file)
             found.append(Diagnostic("warning", f"may not {rule}, needed {rule.purpose}; run {command}"))
         preflight.check_namespaces(clusters, cluster)
         found += dict.fromkeys(check_admission(clusters.fleet, cluster))
@@ -136,7 +140,7 @@ def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]]
     policies = read_policies(clusters)
     traffic = ProbeTraffic(clusters.fleet, policies)
     for region in accessible:
-        diagnostics[region] += _check_traffic(traffic, region, preflight.grant_command(clusters, region, file))
+        diagnostics[region] += _check_traffic(traffic, region, preflight.grant_command(region, file))
     return diagnostics, policy_limits(clusters.fleet, policies)
 
 

@@ -7,7 +7,7 @@ An outage's duration follows from the plan's budgets and the engine's timeouts.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import Enum
 
@@ -15,8 +15,9 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import COCKROACHDB, Gap, Outage
-from meshproof.model.fleet import ENABLED_BY, Capability, Fleet, OutageMode
+from meshproof.model.fleet import ENABLED_BY, Capability, ChosenOutage, Fleet, OutageMode
 from meshproof.model.plan import Plan
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict, not_tested
 from meshproof.probes.database.interface import OPERATION_TIMEOUTS
 from meshproof.provision.errors import ProvisionError
@@ -114,6 +115,17 @@ class OutageSelection:
         if self.everything:
             return tuple(known.values())
         return tuple(known[f"{each.mode.value}-{self.region}"] for each in default)
+
+    def restrict(self, fleet: Fleet) -> Fleet:
+        """Return the fleet with the permissions of only a narrow selection. Raises as `experiments`."""
+        if not self.is_narrow:
+            return fleet
+        everywhere = tuple(region.name for region in fleet.plan.regions)  # any of them may be the primary
+        chosen = tuple(
+            ChosenOutage(each.name, each.mode, (each.region,) if each.region else everywhere)
+            for each in self.experiments(fleet)
+        )
+        return replace(fleet, chosen_outages=chosen, tier=min(fleet.tier, Tier.SECRETS))
 
 
 def check_region_option(region: str | None, regions: Sequence[str]) -> None:

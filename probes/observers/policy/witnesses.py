@@ -28,10 +28,8 @@ from meshproof.probes.observers.policy.pods import (
 )
 from meshproof.probes.runtime.agent_client import start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.footprint import WITNESS_PODS
 from meshproof.probes.runtime.probe_pods import ProbeSet
-
-MAX_PODS = 6
-"""Pods that one run creates for witnesses."""
 
 _NO_VANTAGE_POINT = "no pair of probe endpoints matches the flow"
 
@@ -117,7 +115,7 @@ def _new_pods(
     distinct = dict.fromkeys((region, tuple(labels.items())) for region, labels in needed)
     return [
         replace(define_test_pod(clusters.fleet, region, node, "", kind=PeerKind.NO_ROLE), labels=labels)
-        for region, labels in list(distinct)[:MAX_PODS]
+        for region, labels in list(distinct)[:WITNESS_PODS]
         for node in pick_nodes(probe_set, region)[:1]
     ]
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import sysconfig
 from base64 import urlsafe_b64decode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from copy import deepcopy
 from datetime import UTC, datetime
@@ -24,7 +25,9 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.lab.cluster.verifier import verifier_roles
 from meshproof.model.fleet import ClusterHandle
+from meshproof.polling import poll
 from meshproof.probes.runtime import rbac
+from meshproof.probes.runtime.permissions import own_priority_class
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.provider import allow_disruption
 from meshproof.provision.providers.attach import planned_fleet
@@ -33,7 +36,7 @@ from tests.paths import ROOT
 
 EAST, NAMESPACE = "us-east-1", "access-test"
 PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"
-POLICY = f"ValidatingAdmissionPolicy 'meshproof-probe-pods-{NAMESPACE}'"
+POLICY = f"ValidatingAdmissionPolicy 'meshproof-probe-pods-{NAMESPACE}"
 CONTAINER = "spec.containers.0"
 CONTEXT = f"{CONTAINER}.securityContext"
 VARIANTS = {
@@ -51,6 +54,16 @@ VARIANTS = {
     "capability": (f"{CONTEXT}.capabilities.add", ["SYS_NICE"], "capabilities"),
     "default capabilities": (f"{CONTEXT}.capabilities", {}, "capabilities"),
     "priority": ("spec.priorityClassName", "system-node-critical", "PriorityClass"),
+    "default priority": ("spec.priorityClassName", "", "PriorityClass"),
+    "scheduled": ("spec.nodeName", "", "bound to a node"),
+    "anti-affinity": ("spec.affinity", {"podAntiAffinity": {}}, "repel"),
+    "large request": (f"{CONTAINER}.resources.requests.cpu", "8", "probes.resources"),
+    "other resource": (f"{CONTAINER}.resources.requests.ephemeral-storage", "1Ti", "probes.resources"),
+    "large limit": (f"{CONTAINER}.resources.limits.memory", "64Gi", "probes.resources"),
+    "no limit": (f"{CONTAINER}.resources.limits", {}, "probes.resources"),
+    "pod-level request": ("spec.resources", {"requests": {"cpu": "8"}}, "probes.resources"),
+    "writable": (f"{CONTEXT}.readOnlyRootFilesystem", False, "read-only"),
+    "name": ("metadata.name", "cockroachdb-0", "the name"),
 }
 """Harmless changes to a probe pod: field, value, and a part of the policy's message."""
 
@@ -73,14 +86,18 @@ def install(lab, admins, tmp_path_factory):
         document |= {"tier": tier, "kubeconfig": "verifier", "probes": {"namespace": NAMESPACE, **(probes or {})}}
         document["policy"]["roles"]["client"] |= client or {}
         (file := folder / "env.yaml").write_text(yaml.safe_dump(document))
-        assert main(["rbac", str(file), "--apply", admin, *options]) == 0
-        assert main(["kubeconfig", str(file), admin, f"--output={folder / 'verifier'}", "--duration=20m"]) == 0
+        account = [each for each in options if each == "--disruption"]
+        assert main(["rbac", str(file), "--apply", admin, *(each for each in options if each not in account)]) == 0
+        assert not account or main(["rbac", str(file), "--apply", admin, *account]) == 0
+        (output := folder / "verifier").unlink(missing_ok=True)
+        assert main(["kubeconfig", str(file), admin, *account, f"--output={output}", "--duration=20m"]) == 0
         return file
 
     run("read-only")
     yield run
+    for account in (["--disruption"], []):
+        assert main(["rbac", str(folder / "env.yaml"), "--revoke", admin, *account]) == 0
     for cluster in admins.values():
-        rbac.apply(cluster, NAMESPACE, [])
         cluster.delete(f"/api/v1/namespaces/{NAMESPACE}")
     assert eventually(lambda: not any(cluster.has_namespace(NAMESPACE) for cluster in admins.values()))
 
@@ -97,6 +114,9 @@ def verifier(install):
             fleet = allow_disruption(fleet, fleet.plan.name) if options else fleet
             cluster = stack.enter_context(closing(Cluster(fleet.cluster(EAST))))
             pods = list(planned_pods(fleet, EAST, f"{EAST}-node-2"))
+            for _, pod in pods:
+                pod["metadata"].setdefault("namespace", fleet.outage_namespace)
+                pod["spec"] |= {"priorityClassName": own_priority_class(fleet)} if "kind" in pod else {}
             probe, other = pods[0][1], changed(pods[0][1], *VARIANTS["another image"][:2])
             eventually(lambda: POLICY in submit(cluster, other) and not submit(cluster, probe))
             return cluster, pods
@@ -120,15 +140,21 @@ def refusal(request, *arguments, **options):
 
 
 def submit(cluster, pod):
-    metadata = {"name": "dry-run", "namespace": NAMESPACE} | pod["metadata"]
+    metadata = {"name": "probe-dry-run", "namespace": NAMESPACE} | pod["metadata"]
     body = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod["spec"]}
     return refusal(cluster.create, f"/api/v1/namespaces/{metadata['namespace']}/pods", body, dryRun="All")
 
 
-def submit_job(cluster, template):
+def submit_job(cluster, template, **spec):
+    namespace = template["metadata"]["namespace"]
     template = changed(template, "spec.restartPolicy", "Never")
-    job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "dry-run"}, "spec": {"template": template}}
-    return refusal(cluster.create, f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs", job, dryRun="All")
+    job = {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": "probe-dry-run"},
+        "spec": {"template": template, **spec},
+    }
+    return refusal(cluster.create, f"/apis/batch/v1/namespaces/{namespace}/jobs", job, dryRun="All")
 
 
 def test_highest_tier_admits_every_pod_and_checks_templates(verifier):
@@ -143,6 +169,8 @@ def test_highest_tier_admits_every_pod_and_checks_templates(verifier):
         assert POLICY in submit_job(cluster, changed(template, *VARIANTS["hostPath"][:2]))
     assert POLICY in submit(cluster, changed(dict(pods)["hostNetwork probe"], f"{CONTEXT}.privileged", True))
     assert cluster.items(f"/api/v1/namespaces/{EAST}/secrets")
+    assert POLICY in submit(cluster, changed(dict(pods)["partition"], "metadata.namespace", NAMESPACE))
+    assert "cannot get" in refusal(cluster.get, f"/apis/apps/v1/namespaces/{EAST}/statefulsets/database-store/scale")
 
 
 def test_policy_denies_variants_in_a_privileged_namespace(verifier, admins):
@@ -154,7 +182,7 @@ def test_policy_denies_variants_in_a_privileged_namespace(verifier, admins):
         assert re.search(f"{POLICY}.*{message}", submit(cluster, pod)), name
         assert submit(admins[EAST], pod) == "", f"{name}: the policy applies only to the verifier"
     spec = {"ports": [{"port": 80}], "externalIPs": ["192.0.2.1"]}
-    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "dry-run"}, "spec": spec}
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "probe-dry-run"}, "spec": spec}
     assert POLICY in refusal(cluster.create, f"/api/v1/namespaces/{NAMESPACE}/services", service, dryRun="All")
 
 
@@ -169,7 +197,7 @@ def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, adm
     assert "403" in refusal(cluster.exec, EAST, "cockroachdb-0", ["true"])
     assert "403" in refusal(cluster.exec, agent["namespace"], agent["name"], ["true"])
     spec = {"type": "NodePort", "ports": [{"port": 80}]}
-    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "dry-run"}, "spec": spec}
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "probe-dry-run"}, "spec": spec}
     services = f"/api/v1/namespaces/{NAMESPACE}/services"
     assert "NodePort at this tier" in refusal(cluster.create, services, service, dryRun="All")
     assert cluster.create(services, service | {"spec": spec | {"type": "ClusterIP"}}, dryRun="All")
@@ -185,6 +213,16 @@ def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, adm
         }.items():
             assert "confinement" in submit(cluster, changed(client, f"{context}.{key}", {"type": kind})), (context, key)
     assert "hooks" in submit(cluster, changed(client, f"{CONTAINER}.readinessProbe", {"tcpSocket": {"port": 80}}))
+    assert submit_job(cluster, client, parallelism=0) == ""
+    assert "neither run nor select" in submit_job(cluster, client)
+    selector = {"matchLabels": client["metadata"]["labels"]}
+    assert "neither run nor select" in submit_job(
+        cluster, client, parallelism=0, manualSelector=True, selector=selector
+    )
+    jobs, theirs = "/apis/batch/v1/namespaces/default/jobs", {"parallelism": 0, "template": {"spec": client["spec"]}}
+    admins[EAST].create(jobs, {"metadata": {"name": "other"}, "spec": theirs})
+    assert "only probe pods" in refusal(cluster.delete, f"{jobs}/other")
+    admins[EAST].delete(f"{jobs}/other")
     spec = pods[0][1]["spec"] | {"nodeName": "", "nodeSelector": {"nowhere": "true"}}
     admins[EAST].create(PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "other"}, "spec": spec})
     labels = {"metadata": {"labels": {"meshproof/owned": "true"}}}
@@ -222,9 +260,27 @@ def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
         assert predicted[row["id"]] in (actual, "conditional"), row["id"]
 
 
+def rights_of(kubeconfig, admins):
+    """Return the verifier's rules as the API servers report them, and the objects that restrict its pods."""
+    rights = {}
+    for region, admin in admins.items():
+        with closing(Cluster(ClusterHandle(region, str(kubeconfig), region))) as cluster:
+            for namespace in (region, "meshproof", "meshproof-outages", "kube-system", "calico-system", "default"):
+                review = {"spec": {"namespace": namespace}}
+                status = cluster.create("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", review)["status"]
+                rights[region, namespace] = sorted(map(json.dumps, status["resourceRules"]))
+        policy = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolic{}/meshproof-probe-pods"
+        rights[region] = (
+            admin.get("/api/v1/namespaces/meshproof")["metadata"]["labels"],
+            [admin.get(policy.format(kind))["spec"] for kind in ("ies", "ybindings")],
+            [each["metadata"]["name"] for each in admin.items("/api/v1/namespaces/meshproof/serviceaccounts")],
+        )
+    return rights
+
+
 @pytest.mark.changes_lab
 @pytest.mark.timeout(900)  # an installation, two whole runs and an outage
-def test_commands_of_the_readme(lab, fleet, admins, tmp_path):
+def test_commands_of_the_readme(lab, fleet, admins, tmp_path, capsys):
     """They run in a copy of the repository, with a new virtual environment and the administrator's kubeconfig."""
     section = (ROOT / "README.md").read_text().split("\n## Verify your own clusters\n")[1].split("\n## ")[0]
     first_run, region_kill = re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
@@ -251,11 +307,11 @@ def test_commands_of_the_readme(lab, fleet, admins, tmp_path):
     }
     report = Path(clone, "reports/latest")
 
-    def verdicts_of(script):
+    def verdicts_of(script, account):
         run = subprocess.run(["sh", "-exc", script], cwd=clone, env=variables, capture_output=True, text=True)
         assert run.returncode == 0, run.stdout + run.stderr
         users = {each["user"] for each in json.loads((report / "fleet.json").read_text())["identities"]}
-        assert users == {"system:serviceaccount:meshproof:verifier"}
+        assert users == {f"system:serviceaccount:{account}"}
         rows = json.loads((report / "compliance.json").read_text())["requirements"]
         return {row["id"]: row["verdict"] for row in rows}
 
@@ -263,13 +319,33 @@ def test_commands_of_the_readme(lab, fleet, admins, tmp_path):
         pods = (cluster.get(f"/api/v1/namespaces/{region}/pods/cockroachdb-0") for region, cluster in admins.items())
         return [pod["status"]["containerStatuses"][0]["containerID"] for pod in pods]
 
+    def is_down():
+        stateful_set = admins["us-west-1"].get("/apis/apps/v1/namespaces/us-west-1/statefulsets/cockroachdb")
+        return stateful_set["spec"]["replicas"] == 0
+
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     before = database_containers()
     try:
-        verdicts = verdicts_of(first_run)
+        verdicts = verdicts_of(first_run, "meshproof:verifier")
         assert (verdicts["DB-FORM-001"], verdicts["DB-SURV-001"]) == ("met", "not-tested")
         assert database_containers() == before
-        verdicts = verdicts_of(region_kill)
+        rights = rights_of(clone / "verifier.kubeconfig", admins)
+        with ThreadPoolExecutor() as pool:
+            outage = pool.submit(verdicts_of, region_kill, "meshproof-outages:disruptor")
+            poll(lambda: outage.done() or is_down(), wait=0.5)
+            assert not outage.done(), outage.result()
+            assert rights_of(clone / "verifier.kubeconfig", admins) == rights
+            for options in (["--apply"], ["--disruption", "--revoke"]):
+                assert (
+                    main(["rbac", str(clone / "prod.yaml"), f"--kubeconfig={variables['KUBECONFIG']}", *options]) == 4
+                )
+                assert "an outage may be in effect" in capsys.readouterr().err
+            verdicts = outage.result()
+        assert rights_of(clone / "verifier.kubeconfig", admins) == rights
+        for region, admin in admins.items():
+            assert not admin.has_namespace("meshproof-outages")
+            with closing(Cluster(ClusterHandle(region, str(clone / "disruptor.kubeconfig"), region))) as revoked:
+                assert eventually(lambda: "401" in refusal(revoked.get, "/api"))
     finally:
         for region, cluster in admins.items():  # the commands have replaced the lab's own roles
             rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
@@ -277,7 +353,8 @@ def test_commands_of_the_readme(lab, fleet, admins, tmp_path):
     for region in (EAST, "us-east-2"):
         log = admins[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
         assert "demoting self" not in log, "the probes caused a failover"
-    assert {verdicts[each] for each in ("NET-ROUTE-008", "DB-FORM-001", "DB-SURV-001")} == {"met"}
+    assert {verdicts[each] for each in ("DB-FORM-001", "DB-SURV-001")} == {"met"}
+    assert verdicts["NET-ROUTE-008"] == "not-tested", "an outage does not raise the tier"
 
 
 def test_a_lab_grants_the_rules_of_an_added_suite(fleet, admins, lab, meshproof):

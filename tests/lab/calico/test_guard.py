@@ -106,7 +106,7 @@ def test_another_machine_is_refused_and_heals_after_a_kill(lab, control, meshpro
     assert second.returncode != 0
     assert "another disruptive run is active" in second.stdout + second.stderr
     assert (during, healed.returncode, replicas()) == (0, 0, before), healed
-    assert control.get(LOST, "/apis/batch/v1/namespaces/meshproof/jobs")["items"] == []
+    assert control.get(LOST, "/apis/batch/v1/jobs")["items"] == []
     for region in control.plan.regions:
         assert control.get(region.name, lease.PATH) is None
         pods = control.get(region.name, f"/api/v1/pods?labelSelector={OWNED}=true")["items"]

@@ -13,7 +13,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes import preflight
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, OTHER_POLICIES
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, OTHER_POLICIES, DatabaseNames
 
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
@@ -21,7 +21,10 @@ UNSERVED = {CALICO_GROUPS[1], CILIUM_GROUP, *(version.partition("/")[0] for vers
 """The API groups that the lab lacks, and for which a run therefore needs no permission."""
 
 FLEET = Fleet(aws_calico("lab").plan, "lab", (), frozenset(Capability))
-SERVED = [rule for role in preflight.roles(FLEET, REGION) for rule in role.rules if rule.group not in UNSERVED]
+NAMES = DatabaseNames(("cockroachdb",), ("cockroachdb-0",))
+SERVED = [
+    rule for role in preflight.roles(FLEET, REGION, names=NAMES) for rule in role.rules if rule.group not in UNSERVED
+]
 RULES = {str(rule): rule for rule in SERVED} | {str(rule): rule for rule in SERVED if not rule.optional}
 """A permission is required if any role requires it."""
 
@@ -61,6 +64,7 @@ def granting(rule):
     scopes = {str(replace(rule, namespace=None)): "clusterroles"}
     if rule.namespace:
         scopes[str(rule)] = f"namespaces/{rule.namespace}/roles"
+    scopes |= {text.replace(f"/{rule.name} ", " "): path for text, path in scopes.items()}
     return {
         f"{RBAC}/{scopes[each]}/meshproof-{role.name}"
         for role in ROLES

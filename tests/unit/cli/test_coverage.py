@@ -91,8 +91,10 @@ def test_requirements_above_the_tier_name_it_and_pass_the_gate():
     added = tier_coverage(fleet)
     assert (gate.blocking, gate.verified) == ((), len(added.pop(Tier.READ_ONLY)))
     for tier, ids in added.items():
-        step = "--allow-disruption" if tier is Tier.DISRUPTION else f"the tier {tier}"
-        assert {gate.results.row(each).reason for each in ids} == {f"needs {step}"}
+        expected = {f"needs the tier {tier}"}
+        if tier is Tier.DISRUPTION:
+            expected = {f"needs --allow-disruption and the tier {each}" for each in ("probes", "secrets")}
+        assert {gate.results.row(each).reason for each in ids} == expected
     tiers = {each: tier for tier, ids in added.items() for each in ids}
     assert [tiers[each] for each in ("NET-POD-002", "NET-ROUTE-008", "SEC-TLS-008")] == list(Tier)[1:4]
 

@@ -9,15 +9,17 @@ import pytest
 import yaml
 
 from meshproof.cli.main import main
+from meshproof.kube.errors import ApiError
 from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import Cni
 from meshproof.model.tier import Tier
-from meshproof.probes.preflight import roles
+from meshproof.probes.preflight import database_names, roles
 from meshproof.probes.runtime.permissions import RbacRule
-from meshproof.probes.runtime.rbac import rbac_objects
+from meshproof.probes.runtime.rbac import account_of, rbac_objects
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.outages import lease
 from tests.paths import ROOT
 from tests.topologies import vary
 
@@ -42,8 +44,9 @@ def manifest(tmp_path, capsys):
     return generate
 
 
-def grants(objects, account="verifier"):
-    """Everything that the bindings give to a ServiceAccount."""
+def grants(objects, *accounts):
+    """Everything that the bindings give to the ServiceAccounts; by default to that of the run."""
+    accounts = accounts or ("verifier", "disruptor")
     index = {(each["kind"], each["metadata"]["name"], each["metadata"].get("namespace")): each for each in objects}
     assert len(index) == len(objects)
     granted = set()
@@ -51,7 +54,7 @@ def grants(objects, account="verifier"):
         for subject in binding.get("subjects", ()):
             assert (subject["kind"], subject["name"], subject["namespace"]) in index
             role = index[binding["roleRef"]["kind"], binding["roleRef"]["name"], namespace]
-            for rule in role["rules"] if subject["name"] == account else ():
+            for rule in role["rules"] if subject["name"] in accounts else ():
                 parts = product(rule["verbs"], rule["apiGroups"], rule["resources"], rule.get("resourceNames", [None]))
                 granted |= {Grant(*each, namespace) for each in parts}
     return granted
@@ -68,7 +71,7 @@ def test_the_manifest_grants_exactly_the_rules(cni):
     fleet = Fleet(plan, "attach", (), frozenset(Capability), outage_timer=True, partition_image="nft")
     needed = roles(fleet, "us-east-1", "kube-system")
     rules = {(r.verb, r.group, r.resource, r.name, r.namespace) for role in needed for r in role.rules}
-    assert grants(list(rbac_objects(fleet, needed))) == rules
+    assert grants(list(rbac_objects(fleet, needed, account_of(fleet)))) == rules
 
 
 def test_a_minimal_file_gets_no_access_to_secrets_or_another_cni(manifest):
@@ -76,12 +79,15 @@ def test_a_minimal_file_gets_no_access_to_secrets_or_another_cni(manifest):
     assert not [each for each in grants(objects) if each.resource.endswith(("secrets", "ciliumnodes"))]
     assert {each.verb for each in grants(objects) if each.resource.endswith("policies")} == {"list"}
     others = {(each.verb, each.resource, each.namespace) for each in writes(objects) if each.resource != "pods"}
-    assert others == {("create", "services", "meshproof")}
+    created = {("create", each, "meshproof") for each in ("services", "jobs", "podtemplates")}
+    assert others == created | {("delete", "jobs", "meshproof")}
     assert objects[0]["metadata"]["labels"] == {
         "pod-security.kubernetes.io/enforce": "restricted",
         "meshproof/owned": "false",
     }
-    assert manifest("minimal", "--no-namespace") == objects[1:]
+    shared = manifest("minimal", "--no-namespace")
+    assert [each["kind"] for each in objects if each not in shared] == ["Namespace", "ResourceQuota"]
+    assert ["scopeSelector" in each["spec"] for each in shared if each not in objects] == [True]
 
 
 @pytest.mark.parametrize("sample", SAMPLES)
@@ -161,11 +167,12 @@ def test_disruption_may_read_the_status_of_a_killed_pod(manifest):
 
 
 def test_the_header_states_the_consequences(capsys):
-    for options, is_root in (((), False), (ALL, True)):
-        assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), *options]) == 0
+    for sample, options, is_root in (("minimal", (), False), ("minimal", ALL, False), ("aws-calico", (), True)):
+        assert main(["rbac", str(ROOT / f"examples/environments/{sample}.yaml"), "--region=us-east-1", *options]) == 0
         header = capsys.readouterr().out.partition("---")[0]
         assert header.startswith("# WARNING")
         assert ("root on every node" in header, "root key" in header) == (is_root, is_root)
+        assert ("their keys and data" in header) is bool(options)
 
 
 def test_the_admission_policy_comes_before_any_role(manifest):
@@ -224,3 +231,85 @@ def test_prints_policies_in_the_chosen_calico_group(manifest, options, version):
 def test_probe_namespace_is_global_in_cluster_mesh(manifest):
     (namespace,) = (each for each in manifest("azure-cilium") if each["kind"] == "Namespace")
     assert namespace["metadata"]["annotations"] == {"clustermesh.cilium.io/global": "true"}
+
+
+EVERY_OUTAGE = {"shared": ["dns", "cni", "nodes"], "partition_image": "nft"}
+
+
+@pytest.mark.parametrize("tier", ["probes", "node-access", "secrets"])
+@pytest.mark.parametrize("sample", SAMPLES)
+def test_disruption_changes_nothing_of_the_verifier(manifest, sample, tier):
+    def keys(objects):
+        return {(each["kind"], each["metadata"].get("namespace"), each["metadata"]["name"]) for each in objects}
+
+    nightly, disruptive = (manifest(sample, *options, tier=tier, outages=EVERY_OUTAGE) for options in ((), ALL))
+    assert not keys(nightly) & keys(disruptive)
+    assert not grants(disruptive, "verifier")
+    assert {each["metadata"]["labels"]["meshproof/rbac"] for each in disruptive} == {"meshproof-outages"}
+    homes = {each["metadata"]["namespace"] for each in disruptive if each["kind"] == "ServiceAccount"}
+    assert not homes & {each.namespace for each in grants(nightly)}
+    assert {each.verb for each in grants(nightly) if each.resource == "leases"} == {"get"}
+
+
+@pytest.mark.parametrize("tier", ["probes", "secrets"])
+@pytest.mark.parametrize(
+    ("outage", "added"),
+    [
+        ("pods-us-west-1", {}),
+        ("pods-us-east-1", {"us-east-1": "pods statefulsets/scale", "meshproof-outages": "jobs pods"}),
+        ("shutdown-primary", {"us-east-1": "pods"}),
+        ("routing-primary", {"calico-system": "pods"}),
+        ("isolation-us-east-1", {"meshproof-outages": "daemonsets jobs pods"}),
+    ],
+)
+def test_an_outage_gets_only_what_it_needs_in_the_first_region(manifest, tier, outage, added):
+    chosen = manifest("aws-calico", *ALL, f"--outage={outage}", tier=tier, outages=EVERY_OUTAGE)
+    extra = writes(chosen) - writes(manifest("aws-calico", tier=tier))
+    expected = {(namespace, each) for namespace, resources in added.items() for each in resources.split()}
+    assert {(each.namespace, each.resource) for each in extra} == expected | {("kube-system", "leases")}
+    assert any(each.resource == "secrets" for each in grants(chosen)) is (tier == "secrets")
+    assert ("privileged" in chosen[0]["metadata"]["labels"].values()) is outage.startswith("isolation")
+
+
+@pytest.mark.parametrize(
+    ("kind", "scaled", "killed"), [("StatefulSet", {"db"}, {"cockroachdb-0"}), ("CrdbNode", set(), {None})]
+)
+def test_outages_are_restricted_to_the_databases_objects(kind, scaled, killed):
+    plan = load_environment(ROOT / "examples/environments/aws-calico.yaml", kubeconfigs=False).plan()
+    fleet = Fleet(plan, "attach", (), frozenset({Capability.DATABASE_PODS, Capability.DISRUPTION}), tier=Tier.PROBES)
+    owners = [{"kind": kind, "name": "db", "controller": True}]
+    pod = {"metadata": {"name": "cockroachdb-0", "namespace": "us-east-1", "ownerReferences": owners}, "spec": {}}
+    names = database_names(fleet, Mock(region="us-east-1", items=lambda _: [pod]))
+    rules = [r for role in roles(fleet, "us-east-1", names=names) for r in role.rules if r.namespace == "us-east-1"]
+    assert {each.name for each in rules if each.resource == "statefulsets/scale"} == scaled
+    assert {each.name for each in rules if each.verb == "delete" or each.resource == "pods/exec"} == killed
+
+
+@pytest.mark.parametrize("options", ["--apply", "--revoke", "--disruption --apply", "--disruption --revoke"])
+@pytest.mark.parametrize(
+    "answer",
+    [
+        {"spec": {"holderIdentity": "run"}},
+        {"metadata": {"annotations": {lease.ROLLBACKS: '[{"kind": "replicas"}]'}}},
+        {"metadata": {"annotations": {lease.ROLLBACKS: "garbled"}}},
+        *(ApiError("last", "GET", status, "unread") for status in (0, 403, 500)),
+    ],
+    ids=str,
+)
+def test_no_cluster_is_changed_while_the_last_may_have_an_outage(monkeypatch, options, answer):
+    file = ROOT / "examples/environments/minimal.yaml"
+    others = load_environment(file, kubeconfigs=False).regions[:-1]
+    cluster = Mock(region="last", description="last", get=Mock(side_effect=[*({} for _ in others), answer]))
+    monkeypatch.setattr("meshproof.provision.connection.Cluster", lambda *_, **__: cluster)
+    assert main(["rbac", str(file), *options.split()]) == 4
+    assert {name for name, *_ in cluster.method_calls} == {"get", "close"}
+    assert [call.args for call in cluster.get.call_args_list] == [(lease.PATH,)] * (len(others) + 1)
+
+
+def test_every_namespace_with_probe_pods_has_a_quota(manifest):
+    objects = manifest("aws-calico", tier="probes", policy={"namespace": "trials"})
+    quotas = {each["metadata"]["namespace"]: each["spec"] for each in objects if each["kind"] == "ResourceQuota"}
+    (priority,) = (each for each in objects if each["kind"] == "PriorityClass")
+    assert quotas.keys() == {each.namespace for each in writes(objects)}
+    assert quotas["trials"]["scopeSelector"]["matchExpressions"][0]["values"] == [priority["metadata"]["name"]]
+    assert (priority["value"] < 0, priority["preemptionPolicy"]) == (True, "Never")

@@ -1,5 +1,6 @@
 """Every kind of pod takes the `probes` settings, and refusals name the key to set."""
 
+from copy import deepcopy
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -10,6 +11,7 @@ from meshproof.gathering.dry_run import check_admission, planned_pods
 from meshproof.kube.errors import AdmissionError, ApiError
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError, jobs
@@ -34,7 +36,10 @@ def fleet_with(tmp_path):
 
 def cluster_with(create=lambda path, body, **_: body, quotas=()):
     return Mock(
-        region=EAST, create=Mock(side_effect=create), items=lambda path, **_: [NODE] * 3 if "nodes" in path else quotas
+        region=EAST,
+        get=lambda _: {"metadata": {"uid": "1"}},
+        create=Mock(side_effect=create),
+        items=lambda path, **_: [NODE] * 3 if "nodes" in path else quotas,
     )
 
 
@@ -70,7 +75,7 @@ def test_refusal_names_the_key_without_retries(fleet_with, case):
     fleet, cluster = fleet_with(), cluster_with(ApiError(EAST, "POST", case["status"], case["message"]))
     pod = dict(planned_pods(fleet, EAST, "a"))["hostNetwork probe"]
     with pytest.raises(AdmissionError, match=case["right"]) as caught:
-        deploy.create(cluster, SimpleNamespace(namespace="meshproof"), pod)
+        deploy.PodBatch(SimpleNamespace(regions=[EAST], fleet=fleet), ProbeSet("run", "", "", ())).create(cluster, pod)
     assert caught.value.gap_reason is None  # or the report would ask for an RBAC permission
     with pytest.raises(OutageError, match=case["right"]):
         jobs.create_job(cluster, "meshproof", "job", pod)
@@ -78,13 +83,46 @@ def test_refusal_names_the_key_without_retries(fleet_with, case):
     assert {each.level for each in check_admission(fleet, cluster)} == {"error"}
 
 
+def of_class(operator, *values):
+    term = {"scopeName": "PriorityClass", "operator": operator, "values": values}
+    return {"scopeSelector": {"matchExpressions": [term]}}
+
+
 @pytest.mark.parametrize(
-    ("hard", "level"),
-    [({"pods": "7", "cpu": "120m"}, "ok"), ({"pods": "6"}, "error"), ({"limits.memory": "1Gi"}, "error")],
+    ("hard", "scope", "level"),
+    [
+        ({"pods": "30", "cpu": "600m", "services": "6", "services.loadbalancers": "0"}, {}, "ok"),
+        ({"pods": "7"}, {}, "error"),  # the probe pods fit, but no test pod
+        ({"cpu": "120m"}, {}, "error"),
+        ({"limits.memory": "1Gi"}, {}, "error"),
+        *(({name: "0"}, {}, "error") for name in ("services", "count/services", "services.nodeports")),
+        *(({name: "0"}, {}, "error") for name in ("count/jobs.batch", "count/podtemplates")),
+        ({"pods": "7"}, {"scopes": ["Terminating"]}, "error"),
+        ({"pods": "7"}, {"scopes": ["Terminating", "BestEffort"]}, "ok"),
+        ({"pods": "7"}, of_class("In", "meshproof-probes"), "error"),
+        ({"pods": "7"}, of_class("NotIn", "high"), "error"),
+        ({"pods": "7"}, of_class("In", "high"), "ok"),
+        ({"pods": "7"}, of_class("DoesNotExist"), "ok"),
+    ],
+    ids=str,
 )
-def test_quota_must_fit_the_pods_of_all_nodes(fleet_with, hard, level):
-    quota = {"metadata": {"name": "q"}, "spec": {"hard": hard}, "status": {"used": {"pods": "1"}}}
+def test_quota_must_fit_a_whole_run(fleet_with, hard, scope, level):
+    quota = {"metadata": {"name": "q"}, "spec": {"hard": hard, **scope}, "status": {"used": {"pods": "1"}}}
     assert list(check_admission(fleet_with(), cluster_with(quotas=[quota])))[-1].level == level
+
+
+@pytest.mark.parametrize(
+    ("chosen", "admitted", "refused"),
+    [(None, "50m", True), (None, "2", False), ("0.5", "500m", False), (2, "0.1", True)],
+)
+def test_a_cpu_limit_that_admission_adds_must_not_throttle(fleet_with, chosen, admitted, refused):
+    def limit(_path, body, **_):
+        for container in (body := deepcopy(body))["spec"].get("containers", ()):
+            container["resources"] = {"limits": {"cpu": admitted}}
+        return body
+
+    fleet = fleet_with(resources={"limits": {"cpu": chosen}}) if chosen else fleet_with()
+    assert any(each.level == "error" for each in check_admission(fleet, cluster_with(limit))) is refused
 
 
 @pytest.mark.parametrize("exists", [True, False])

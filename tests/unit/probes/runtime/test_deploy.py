@@ -89,7 +89,7 @@ def test_rejected_host_probe_is_a_gap(mesh, cluster, monkeypatch):
     create = cluster.create
 
     def refuse_host(path, body):
-        if body["spec"].get("hostNetwork"):
+        if body["kind"] == "Pod" and body["spec"].get("hostNetwork"):
             raise ApiError("us-east-1", "POST", 403, "violates PodSecurity")
         return create(path, body)
 
@@ -122,7 +122,7 @@ def test_cleans_up_when_no_pod_is_ready(mesh, cluster, monkeypatch):
     monkeypatch.setattr(deploy, "_start_region", lambda *_: [])
     with pytest.raises(ProbeError):
         deploy.deploy(mesh)
-    assert len(cluster.deleted) == 4
+    assert [path.split("/")[-2] for path in cluster.deleted] == ["pods"] * 4 + ["jobs"]
 
 
 @pytest.mark.parametrize("existed", [False, True], ids=["created", "left by another run"])
@@ -164,6 +164,8 @@ def test_removes_only_pods_of_the_run(mesh, cluster):
     cluster.collections[PODS].append({"metadata": {"name": "unowned"}})
     cluster.collections[PODS].append(owned("other-run", hours=1))
     deploy.remove(mesh, probe_set)
+    jobs, owner = cluster.created[0]
+    assert cluster.deleted.pop() == f"{jobs}/{owner['metadata']['name']}"
     assert sorted(cluster.deleted) == sorted(f"{PODS}/{pod.name}" for pod in probe_set.pods)
 
 

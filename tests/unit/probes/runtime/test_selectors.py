@@ -23,7 +23,7 @@ SELECTING = {
 
 @pytest.fixture
 def cluster(make_cluster):
-    return make_cluster("us-east-1", {"/api/v1/pods": []})
+    return make_cluster("us-east-1", {"/api/v1/pods": [], "/api/v1/nodes": []})
 
 
 @pytest.fixture
@@ -62,14 +62,20 @@ def test_unselected_pod_is_created_with_readiness_gate(mesh, cluster, selector):
     add(cluster, "/api/v1/{}/services", {"selector": selector})
     preflight.check(mesh)
     create_database_pod(mesh)
-    ((_, pod),) = cluster.created
+    (pod,) = (body for _, body in cluster.created if body["kind"] == "Pod")
     assert pod["spec"]["readinessGates"]
-    assert "ownerReferences" not in pod["metadata"]
+
+
+def test_a_budget_for_every_pod_blocks_a_run_without_test_pods(make_mesh, cluster):
+    add(cluster, "/apis/policy/v1/{}/poddisruptionbudgets", {"selector": {}})
+    with pytest.raises(ProbeError, match="poddisruptionbudgets/db"):
+        preflight.check(make_mesh(cluster))
 
 
 def test_temporary_policy_is_scoped_and_deleted_on_interrupt(mesh, cluster):
     pod, _ = create_database_pod(mesh)
     cluster.collections[deploy.pod_path(pod)] = created = cluster.created.pop()[1]
+    cluster.created.clear()
     with pytest.raises(KeyboardInterrupt), isolated(mesh, [pod]):
         raise KeyboardInterrupt
     ((path, policy),) = cluster.created

@@ -37,9 +37,12 @@ def cordon(*nodes):
 def test_monitor_and_tunnel_follow_the_pods(make_cluster, make_mesh, monkeypatch, change, nodes, moves):
     objects = {NODES: [node("a"), node("b")], NAMESPACE: {"metadata": {}}, PODS: []}
     cluster = make_cluster(REGION, objects)
-    cluster.delete = lambda path, **_: objects[PODS].remove(
-        next(pod for pod in list(objects[PODS]) if path.endswith(pod["metadata"]["name"]))
-    )
+
+    def delete(path, **_):
+        if path.startswith(PODS):
+            objects[PODS].remove(next(pod for pod in list(objects[PODS]) if path.endswith(pod["metadata"]["name"])))
+
+    cluster.delete = delete
     clusters = make_mesh(cluster, capabilities=())
     monkeypatch.setattr(deploy, "_start_listeners", lambda _cluster, pod, **_: replace(pod, tcp_port=1))
     monkeypatch.setattr(monitor, "Clusters", lambda *_: clusters)

@@ -15,6 +15,7 @@ from meshproof.provision.process import Process
 class Api:
     def __init__(self):
         self.runs = ["killed", "killed-churn-1", "alive", "of-another-machine"]
+        self.deleted_jobs = []
 
     def get(self, path, **query):
         assert query == {"labelSelector": "meshproof/owned=true,meshproof/probe"}
@@ -22,7 +23,10 @@ class Api:
         return {"items": [{"metadata": metadata} for metadata in pods]}
 
     def delete(self, path):
-        self.runs.remove(path.removeprefix("/api/v1/namespaces/trials/pods/"))
+        if path.startswith("/apis/batch/v1/namespaces/trials/jobs/"):
+            self.deleted_jobs.append(path)
+        else:
+            self.runs.remove(path.removeprefix("/api/v1/namespaces/trials/pods/"))
 
 
 @pytest.mark.parametrize(
@@ -38,4 +42,5 @@ def test_only_the_pods_of_a_killed_run_are_deleted(fleet, connect, tmp_path, mon
         path.write_text(json.dumps(json.loads(path.read_text()) | {"owner": owner}))
     clean_up(fleet)
     assert api.runs == ["alive", "of-another-machine"]
+    assert len(api.deleted_jobs) == 1
     assert not path.exists()

@@ -218,6 +218,7 @@ def test_supports_every_capability(attach: Attach, tmp_path: Path, cloud_facts: 
     """A lab-only capability would silently exempt real environments from the checks that need it."""
     access = {"user": "verifier", "ca_file": str(tmp_path / "ca.crt"), "password_file": str(tmp_path / "password")}
     full = attach(
+        tier="secrets",
         outside={"command": ["ssh", "vantage"]},
         ssh={"user": "ubuntu"},
         probes={"capture": True, "workload_access": "listen"},

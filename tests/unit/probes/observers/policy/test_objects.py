@@ -228,7 +228,7 @@ def test_wide_network_set_covers_region(make_mesh, make_cluster):
 @pytest.fixture
 def loopback_mesh(make_mesh, make_cluster):
     """Two regions with one probe pod each, no policy enforcement and zero convergence budgets."""
-    lists = {"/api/v1/pods": [], "/api/v1/services": []}
+    lists = {"/api/v1/pods": [], "/api/v1/services": [], "/api/v1/nodes": []}
     clusters = [make_cluster(region, dict(lists)) for region in ("us-east-1", "us-east-2")]
     run, pods = secrets.token_hex(4), []
     for number, cluster in enumerate(clusters, 1):
@@ -336,7 +336,7 @@ def test_no_database_test_pod_is_started_where_policy_would_ignore_it(loopback_m
     monkeypatch.setattr(ProbeTraffic, "test_pod_differences", lambda _self: {"us-east-2": "a namespaced policy"})
     facts = observe_enforcement(mesh, probe_set)
     created = [(each["kind"], each["metadata"]["labels"].get("app")) for _, each in mesh.cluster("us-east-2").created]
-    assert created == [("Pod", None)]
+    assert created == [("Job", None), ("PodTemplate", None), ("Pod", None)]
     assert [(gap.region, gap.error) for gap in unused_test_pods(facts)] == [("us-east-2", "a namespaced policy")]
 
 
