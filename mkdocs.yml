@@ -52,6 +52,7 @@ nav:
       - reference/security.md
       - reference/answers.md
       - reference/gate.md
+      - reference/service.md
       - reference/scope.md
       - reference/reports.md
       - reference/changes.md

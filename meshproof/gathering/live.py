@@ -16,12 +16,13 @@ from meshproof.gathering import database_readiness
 from meshproof.gathering.leftovers import drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.probe_denial import ProbeDenial
+from meshproof.gathering.stop_condition import sample_first_pods
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
 from meshproof.model.bugs import is_bug, report_bug
 from meshproof.model.changes import Dependency
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.facts import CloudNetworks, Policies
+from meshproof.model.facts import CloudNetworks, PodSample, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
@@ -74,6 +75,7 @@ class LiveSource:
     ) -> None:
         self.environment = environment.name
         self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
+        self.first_database_pods: list[PodSample] = []
         self._config = environment
         self._keep = keep
         self._denial = ProbeDenial()
@@ -313,6 +315,7 @@ class LiveSource:
             progress.stage("nodes")
             wait_for_nodes(clusters, environment_ready)
             progress.stage("probe pods")
+            self.first_database_pods = sample_first_pods(fleet, run)
             journal = journal_probes(fleet, deploy.run_label(run.id))
             self._journals.append(journal)
             self._undo.append(journal.heal)  # for the pods of an interrupted deployment, and those that `remove` missed

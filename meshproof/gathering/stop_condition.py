@@ -1,24 +1,38 @@
 """Watch the database during a run, and report when it has degraded, because the run itself may be the cause."""
 
+import math
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
+from itertools import pairwise
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.clients import MIN_EXTRA_LATENCY_S
+from meshproof.analysis.service.indicator import Window
+from meshproof.analysis.service.measure import Samples, measure_service
+from meshproof.analysis.survival.availability import is_error
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
-from meshproof.model.facts import DatabasePod
-from meshproof.model.facts.operation import OperationResult, OperationType
+from meshproof.model.facts import COCKROACHDB, PodSample, RangeSample
+from meshproof.model.facts.operation import CANARY, Operation, OperationResult, OperationType
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import Canary, Plan
 from meshproof.probes.database.factory import open_database
-from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, DatabaseError, DatabaseSession
+from meshproof.probes.database.interface import (
+    OPERATION_TIMEOUTS,
+    DatabaseAdapter,
+    DatabaseError,
+    DatabaseSession,
+    OperationResponse,
+)
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.observers.formation.workloads import read_pods
+from meshproof.probes.database.workload import ADMIN_DATABASE
+from meshproof.probes.observers.formation.workloads import sample_pods
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.facts import GATHERING, OUTAGE_PREFIX
@@ -31,138 +45,178 @@ POLL_INTERVAL = timedelta(seconds=10)
 MIN_DURATION = timedelta(seconds=30)
 """A symptom must last this long even if the RTO is shorter, so that several polls confirm it."""
 
-Symptoms = Mapping[str, bool | None]
-"""By description, whether a symptom is present; None if that could not be observed."""
+WINDOW = timedelta(minutes=10)
+"""Symptoms add up over this time, so that rare errors do not stop a run of hours."""
+
+MAX_CRASHES = 1
+"""One crash may be a coincidence."""
+
+CATALOG_QUERY = "SELECT count(*) FROM pg_catalog.pg_database"
+"""The built-in canary. It needs no privilege and, unlike SELECT 1, reads replicated data."""
 
 
-@dataclass
-class _Episode:
-    """A period in which a symptom prevails. In seconds; `observed` is the monotonic time of the last poll."""
+@dataclass(frozen=True)
+class Poll:
+    """One observation from all regions. In `unobserved` ones the control failed, so that their queries are left out."""
 
-    observed: float
-    present: float = 0
-    absent: float = 0
-
-    def add(self, now: float, *, present: bool) -> None:
-        """Attribute the time since the last observation to this one."""
-        if present:
-            self.present += now - self.observed
-        else:
-            self.absent += now - self.observed
-        self.observed = now
+    samples: Samples
+    unobserved: frozenset[str] = frozenset()
 
 
 class StopCondition:
-    """Trips on a symptom that was absent earlier, once it has been present for the RTO longer than absent.
+    """Trips on repeated crashes, or on a symptom that was absent earlier, adds up to the RTO and is still present.
 
-    One good poll does not reset the condition, and neither does one that cannot observe the symptom: a degraded
-    database answers at times.
+    Args:
+        plan: supplies the budgets.
+        first_pods: the database pods before the run created any of its own.
     """
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, first_pods: Sequence[PodSample] = ()) -> None:
+        self._plan = plan
         self._limit = max(plan.budgets.rto, MIN_DURATION).total_seconds()
-        self._seen_absent: set[str] = set()
-        self._episodes: dict[str, _Episode] = {}
+        self._baseline = Samples(pods=first_pods)
+        self._polls: list[tuple[float, Poll]] = []
+        self._queries_from = 0.0
 
-    def evaluate(self, symptoms: Symptoms, now: float) -> str:
-        """Add a poll at `now` (s, monotonic). Return the reason to stop, or ""."""
-        for name, present in symptoms.items():
-            if present is False:
-                self._seen_absent.add(name)
-            elif present and name in self._seen_absent:
-                self._episodes.setdefault(name, _Episode(observed=now))
-            if present is None or not (episode := self._episodes.get(name)):
-                continue
-            episode.add(now, present=present)
-            if episode.absent > episode.present:
-                del self._episodes[name]
-            elif episode.present - episode.absent >= self._limit:
-                total = f" of {episode.present + episode.absent:.0f} s" if episode.absent else ""
-                return f"{name} for {episode.present:.0f} s{total}"
+    def evaluate(self, poll: Poll, now: float) -> str:
+        """Add a poll that ended at `now` (s, monotonic). Return the reason to stop, or ""."""
+        if not self._polls and any(map(is_error, poll.samples.operations)):
+            self._queries_from = now + self._limit  # a failure that preceded the run may still be spreading
+        if now < self._queries_from:
+            poll = replace(poll, samples=replace(poll.samples, operations=()))
+        if not self._polls:
+            self._baseline += poll.samples
+        since = now - max(WINDOW.total_seconds(), 2 * self._limit)
+        # The last poll before the window tells what was so at its start.
+        self._polls.append((now, poll))
+        while len(self._polls) > 1 and self._polls[1][0] <= since:
+            del self._polls[0]
+        unobserved = grouped(
+            (region, (start, end + POLL_INTERVAL.total_seconds()))
+            for (start, _), (end, each) in pairwise(self._polls)
+            for region in each.unobserved
+        )
+        samples = sum((each.samples for _, each in self._polls), Samples())
+        window = Window(since, now, unobserved=unobserved, only_new=True)
+        for each in measure_service(self._plan, self._baseline, samples, window):
+            if each.crashes > MAX_CRASHES or (each.streak and each.seconds >= self._limit):
+                return f"the service degraded: {each.subject}: {each.describe()}"
         return ""
 
 
-class HealthSampler:
-    """Reads the symptoms, with one lasting session per canary. Without `database`, it reads only the pods."""
+class ServiceSampler:
+    """Polls all regions at once, with one lasting session per region and canary.
+
+    Args:
+        plan: supplies the regions and the canaries.
+        database: None to read only the pods.
+        list_pods: samples the pods of the given regions.
+        control: tells whether a region's probe pod answers.
+    """
 
     def __init__(
-        self, plan: Plan, database: DatabaseAdapter | None, list_pods: Callable[[], Sequence[DatabasePod]]
+        self,
+        plan: Plan,
+        database: DatabaseAdapter | None,
+        list_pods: Callable[[Sequence[str]], Sequence[PodSample]],
+        control: Callable[[str], bool],
     ) -> None:
-        self._plan = database_of(plan)
+        settings = database_of(plan)
+        login = settings.login_database if settings.engine == COCKROACHDB else ADMIN_DATABASE
+        self._canaries = (*settings.canaries, Canary(login, CATALOG_QUERY, "(built-in)"))
         self._regions = [region.name for region in plan.regions]
         self._database = database
         self._list_pods = list_pods
-        self._sessions: dict[str, DatabaseSession] = {}
-        self._is_first = True
+        self._control = control
+        self._sessions: dict[tuple[str, str], DatabaseSession] = {}
 
-    def sample(self) -> Symptoms:
-        """Poll once."""
-        symptoms: dict[str, bool | None] = {}
-        if not self._is_first:  # the Ready condition lags behind a failure that preceded the run
-            symptoms["several database pods were not Ready"] = _observe(self._has_lost_pods)
-        self._is_first = False
-        if database := self._database:
-            symptoms["ranges were unavailable"] = self._has_unavailable_ranges(database)
-            for canary in self._plan.canaries:
-                symptoms[f"the canary {canary.name} failed"] = _observe(partial(self._fails, database, canary))
-        return symptoms
+    def poll(self) -> Poll:
+        """Poll once. Raises RuntimeError if a region's thread crashed."""
+        results: dict[str, Samples] = {}
+
+        def sample(region: str) -> None:
+            samples = Samples(pods=self._list_pods([region]))
+            with ignore_errors(f"polling the database from {region}", ProbeError, OSError):
+                samples += self._sample_database(region)
+            results[region] = samples
+
+        # Unlike a thread pool, these do not delay the exit of the run.
+        threads = [threading.Thread(target=sample, args=(region,), daemon=True) for region in self._regions]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        if len(results) < len(threads):
+            raise RuntimeError("a poll of the database's service crashed")
+        unobserved = frozenset(region for region, each in results.items() if not each.operations)
+        return Poll(sum(results.values(), Samples()), unobserved)
 
     def close(self) -> None:
         """Close the sessions."""
         for session in self._sessions.values():
             session.close()
 
-    def _has_lost_pods(self) -> bool:
-        """Allow for one missing pod, as in a rolling restart."""
-        planned = sum(map(self._plan.replicas_in, self._regions))
-        return planned - sum(pod.ready for pod in self._list_pods()) > 1
+    def _sample_database(self, region: str) -> Samples:
+        if not self._database or not self._control(region):
+            return Samples()
+        ranges: Sequence[RangeSample] = ()
+        with ignore_errors("polling the nodes' gauges", DatabaseError, ProbeError, OSError):
+            ranges = self._database.sample_ranges(region)
+        operations = [self._query(self._database, region, canary) for canary in self._canaries]
+        started = time.monotonic()
+        # A runner or a probe pod that is short of CPU delays the control as much as the queries.
+        is_valid = self._control(region) and time.monotonic() - started < MIN_EXTRA_LATENCY_S
+        return Samples(operations if is_valid else (), ranges)
 
-    def _has_unavailable_ranges(self, database: DatabaseAdapter) -> bool | None:
-        answered = 0
-        for region in self._regions:
-            with ignore_errors("polling the unavailable ranges", DatabaseError, ProbeError, OSError):
-                samples = database.sample_ranges(region)
-                if any(sample.unavailable for sample in samples):
-                    return True
-                answered += bool(samples)
-        return False if answered == len(self._regions) else None
-
-    def _fails(self, database: DatabaseAdapter, canary: Canary) -> bool | None:
-        """Believe a failure only if the server reported it, or if a pod answers through the same probe pod and DNS."""
-        region = self._regions[0]
+    def _query(self, database: DatabaseAdapter, region: str, canary: Canary) -> Operation:
+        """Time the query without the login. If a restart has closed the session since the last poll, open another."""
+        key, timeout = (region, canary.name), OPERATION_TIMEOUTS[database.engine]
+        is_reused, invoked = key in self._sessions, time.monotonic()
         try:
-            self._query(database, region, canary)
+            if not is_reused:
+                self._sessions[key] = database.connect_canary(region, canary, within=timeout)
+                invoked = time.monotonic()
+            response = self._sessions[key].run(OperationType.READ, canary.name, (), within=timeout)
         except DatabaseError as error:
-            if error.code or any(sample.ready is not None for sample in database.sample_readiness(region)):
-                return True
-            return None
-        return False
-
-    def _query(self, database: DatabaseAdapter, region: str, canary: Canary) -> None:
-        timeout = OPERATION_TIMEOUTS[database.engine]
-        if canary.name not in self._sessions:
-            self._sessions[canary.name] = database.connect_canary(region, canary, within=timeout)
-        response = self._sessions[canary.name].run(OperationType.READ, canary.name, (), within=timeout)
+            response = OperationResponse(OperationResult.FAILED, code=error.code, message=str(error))
         if response.broken:
-            self._sessions.pop(canary.name).close()
-        if response.result is not OperationResult.OK:
-            raise DatabaseError(response.message, response.code)
+            self._sessions.pop(key).close()
+            if is_reused and time.monotonic() - invoked < timeout.total_seconds():
+                return self._query(database, region, canary)
+        # Without `code`, a refusal counts as downtime: the run may have used up the connections or a licence's limit.
+        return Operation(
+            number=0,
+            client=0,
+            region=region,
+            op_type=OperationType.READ,
+            key=CANARY + canary.name,
+            value=(),
+            output=(),
+            invoked=invoked,
+            completed=time.monotonic(),
+            result=response.result,
+            message=response.code or response.message,
+        )
 
 
-def _observe(symptom: Callable[[], bool | None]) -> bool | None:
-    with ignore_errors("polling the database's health", DatabaseError, ProbeError, OSError):
-        return symptom()
-    return None
+def sample_first_pods(fleet: Fleet, run: Run) -> list[PodSample]:
+    """Return the baseline of the database's pods. Call it before the run creates a pod."""
+    if Capability.DATABASE_WORKLOAD not in fleet.effective_capabilities:
+        return []
+    with closing(Clusters(fleet, run.id)) as clusters:
+        return sample_pods(clusters, clusters.regions)
 
 
-def wait_for_degradation(plan: Plan, run: Run, sample: Callable[[], Symptoms], finished: threading.Event) -> str:
+def wait_for_degradation(
+    plan: Plan, run: Run, first_pods: Sequence[PodSample], poll: Callable[[], Poll], finished: threading.Event
+) -> str:
     """Poll until the stop condition trips, and return the reason; return "" once `finished` is set."""
-    condition = StopCondition(plan)
+    condition = StopCondition(plan, first_pods)
     while True:
         # The outage runner knows which effects are predicted, and watches the database until it has recovered.
         if any(run.facts.glob(f"{OUTAGE_PREFIX}*{GATHERING}")):
             condition = StopCondition(plan)
-        elif reason := condition.evaluate(sample(), time.monotonic()):
+        elif reason := condition.evaluate(poll(), time.monotonic()):
             return reason
         if finished.wait(POLL_INTERVAL.total_seconds()):
             return ""
@@ -174,10 +228,12 @@ class DatabaseWatch:
     def __init__(self, run: Run) -> None:
         self.tripped = False
         self._run = run
+        self._first_pods: Sequence[PodSample] = ()
         self._finished = threading.Event()
 
-    def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet]) -> None:
+    def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet], first_pods: Sequence[PodSample]) -> None:
         """Start, unless there is no database or the run only reads. `probe_set` returns the current probe pods."""
+        self._first_pods = first_pods
         if {Capability.DATABASE_WORKLOAD, Capability.PROBE_PODS} <= fleet.effective_capabilities:
             threading.Thread(
                 target=self._watch_or_refuse, args=(fleet, probe_set), name="stop-condition", daemon=True
@@ -199,18 +255,19 @@ class DatabaseWatch:
         with ignore_errors("watching the database", OSError), ExitStack() as stack:
             # Separate clients keep failed polls out of the observers' retry counts.
             clusters = stack.enter_context(closing(Clusters(fleet, self._run.id)))
-            clusters.known_to_respond = True
+            clusters.deadline = -math.inf  # to wait for one API server would suspend the polls of all regions
             tunnels = Tunnels(clusters, probe_set())
             database = None
             if Capability.DATABASE in fleet.effective_capabilities:
                 database = stack.enter_context(closing(open_database(clusters, probe_set(), tunnels)))
-            sampler = stack.enter_context(closing(HealthSampler(fleet.plan, database, partial(_list_pods, clusters))))
+            sampler = ServiceSampler(fleet.plan, database, partial(sample_pods, clusters), tunnels.responds)
+            stack.callback(sampler.close)
 
-            def sample() -> Symptoms:
+            def poll() -> Poll:
                 tunnels.use(probe_set())
-                return sampler.sample()
+                return sampler.poll()
 
-            reason = wait_for_degradation(fleet.plan, self._run, sample, self._finished)
+            reason = wait_for_degradation(fleet.plan, self._run, self._first_pods, poll, self._finished)
             if not self._finished.is_set():
                 self._trip(reason)
 
@@ -220,8 +277,3 @@ class DatabaseWatch:
             stop_disruptions(self._run, reason)
         finally:
             self.tripped = True
-
-
-def _list_pods(clusters: Clusters) -> list[DatabasePod]:
-    database = database_of(clusters.fleet.plan)
-    return [pod for region in clusters.regions for pod in read_pods(clusters.cluster(region), database)]

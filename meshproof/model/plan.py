@@ -496,7 +496,7 @@ class DatabasePlan(Section, kw_only=True):
         example=["cache", "orders.eu_customers"],
     )
     canaries: Annotated[tuple[Canary, ...], FromMapping(DnsLabel, Canary, named=True)] = setting(
-        "by name, queries that every region repeats each second during an outage", default=()
+        "by name, queries that every region repeats during a run, an outage or a watch", default=()
     )
     login_database: Word = setting("the CockroachDB database that status queries connect to", default="defaultdb")
     query_timeout: Duration = setting(

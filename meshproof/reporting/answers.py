@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.model.catalogue import Level, Question
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import DATABASE, Plan
@@ -13,7 +14,7 @@ MAX_TITLE_PORTS = 3
 
 
 def answer_questions(results: RunResults, plan: Plan) -> tuple[AnswerEntry, ...]:
-    """Return the answer to each question of `results`, in catalogue order. The plan supplies only titles."""
+    """Return the answer to each question of `results`, in catalogue order."""
     return tuple(_answer(question, results, plan) for question in results.questions)
 
 
@@ -33,6 +34,8 @@ def _answer(question: Question, results: RunResults, plan: Plan) -> AnswerEntry:
         answer, shown, step = Answer.YES, met, ""
     else:
         answer, shown, step = Answer.NOT_TESTED, [], "does not apply to this design"
+    if plan.database and answer is not Answer.NO and any(row.requirement.outages for row in met):
+        step = "; ".join(filter(None, (step, *coverage_remarks(plan))))
     return AnswerEntry(
         question=question.name,
         title=question.title.replace("{ports}", _declared_ports(plan)),

@@ -123,7 +123,7 @@ class DatabaseAdapter(Protocol):
         """Sample the readiness of a region's pods from inside that region."""
 
     def sample_ranges(self, region: str) -> Sequence[RangeSample]:
-        """Sample the number of unavailable ranges from inside a region, if the engine has any. Raises DatabaseError."""
+        """Sample the nodes' gauges from inside a region, if the engine has ranges. Raises DatabaseError."""
 
     def close(self) -> None:
         """Close all connections and tunnels."""

@@ -35,6 +35,9 @@ PING_INTERVAL = timedelta(seconds=20)
 TunnelTarget = tuple[str, int]
 """(host, port); the host is resolved in the region."""
 
+CONTROL = (LOOPBACK, 0)
+"""A live relay refuses this target."""
+
 
 class Tunnels:
     """A `Dialer` that connects through probe pods, or directly to `database.access.addresses`."""
@@ -97,6 +100,13 @@ class Tunnels:
         """
         return next(filter(None, (tunnel.check() for tunnel in self._tunnels.values())), "")
 
+    def responds(self, region: str) -> bool:
+        """Return whether the region's relay answers now. This control needs nothing of the database."""
+        with self._lock:
+            tunnel = self._tunnel(region)
+            tunnel.forward(CONTROL)
+        return tunnel.responds()
+
     def close(self) -> None:
         """Close all tunnels."""
         with self._lock:
@@ -121,6 +131,7 @@ class _Tunnel(threading.Thread):
         self._selector = selectors.DefaultSelector()
         self._clients: dict[int, tuple[TunnelTarget, socket.socket]] = {}
         self._last_id = 0
+        self._frames_received = 0
         self._stream: ExecStream | None = None
         self._waker, wakeup = socket.socketpair()
         self._selector.register(wakeup, selectors.EVENT_READ, None)
@@ -141,18 +152,22 @@ class _Tunnel(threading.Thread):
             stream.abort()
 
     def check(self) -> str:
-        """Return this tunnel's failure, or "". The control is a connection to port 0, which a live relay refuses."""
+        """Return this tunnel's failure, or ""."""
         if not self._failure:
-            # A relay that is not running yet takes an exec, and possibly its retries.
-            start = timedelta(0) if self._stream else 2 * self._clusters.fleet.cluster(self._region).request_timeout
-            try:
-                with socket.create_connection(
-                    self.forward((LOOPBACK, 0)), (start + TIMEOUT).total_seconds()
-                ) as control:
-                    control.recv(1)
-            except OSError as error:
-                self._failure = f"the relay does not respond: {error}"
+            self.responds()
         return self._failure and f"the tunnel to {self._region} failed: {self._failure}"
+
+    def responds(self) -> bool:
+        """Return whether the relay answers a connection to `CONTROL`."""
+        # A relay that is not running yet takes an exec, and possibly its retries.
+        start = timedelta(0) if self._stream else 2 * self._clusters.fleet.cluster(self._region).request_timeout
+        received = self._frames_received
+        try:
+            with socket.create_connection(self.forward(CONTROL), (start + TIMEOUT).total_seconds()) as control:
+                control.recv(1)
+        except OSError as error:
+            self._failure = f"the relay does not respond: {error}"
+        return self._frames_received > received
 
     def close(self) -> None:
         """Stop the thread and wait for it to close its sockets."""
@@ -222,6 +237,7 @@ class _Tunnel(threading.Thread):
             last_line = result.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
             self._reset(last_line or f"the relay ended with exit code {result.exit_code}")
         for kind, connection_id, data in pop_frames(stream.stdout):
+            self._frames_received += 1
             if connection_id in self._clients:
                 self._to_client(connection_id, kind, data)
 

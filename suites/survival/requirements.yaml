@@ -16,10 +16,12 @@ requirements:
         names the other regions. The measured RTO lasts until service is back and stays back, per region and
         table of a temporary database, and for `database.canaries`. The RPO is reported here and evaluated by DB-SURV-005.
       met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
-      violated: A table, a canary, or more ranges than predicted are unavailable for longer than `budgets.rto`.
+      violated: >-
+        A table or a canary is unavailable or slow, or more ranges or nodes than predicted are down, for longer than
+        `budgets.rto`. Also if a surviving node crashes.
       inconclusive: >-
         An outage was refused, failed or is incompletely recorded, a lost node answered,
-        the server refused statements, a phase has fewer than
+        the server refused statements, the metrics or pods were not read, a phase has fewer than
         5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
     remedy: >-
       Check `budgets.rto` in the environment file. Verify that the surviving regions hold a quorum (DB-FORM-014) and
@@ -38,7 +40,9 @@ requirements:
         Partitions the primary region from the others under a SQL workload, and measures the RTO as for DB-SURV-001.
         `--outages all` adds a full and a one-way partition of every region.
       met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
-      violated: A table, a canary, or more ranges than predicted are unavailable for longer than `budgets.rto`.
+      violated: >-
+        A table or a canary is unavailable or slow, or more ranges or nodes than predicted are down, for longer than
+        `budgets.rto`. Also if a surviving node crashes.
       inconclusive: >-
         An outage could not be run or its record is incomplete, TCP probes crossed the partition, a phase has fewer than
         5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
@@ -82,8 +86,8 @@ requirements:
         The database is fully replicated within `budgets.rejoin` of healing, and the restored regions serve reads and
         writes. A stall above `budgets.stall` in a surviving region produces a remark.
       violated: >-
-        Recovery exceeds `budgets.rejoin`, the regions' final reads diverge, or the rejoin interrupts a surviving
-        majority or one of its canaries for longer than `budgets.rto`.
+        Recovery exceeds `budgets.rejoin`, the regions' final reads diverge, or the service of a surviving
+        majority has a crash after healing, or is degraded for longer than `budgets.rto`.
       inconclusive: >-
         An outage could not be run or its record is incomplete, observation ended before the budget expired, a final
         read is missing, or a restored region has no acknowledged read or write after recovery.

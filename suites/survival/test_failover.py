@@ -6,6 +6,8 @@ from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, gap_findings, n
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.placement import check_zone_goals
 from meshproof.analysis.history.anomaly import AnomalyKind
+from meshproof.analysis.service.measure import coverage_remarks
+from meshproof.analysis.service.outages import check_after_healing, check_during_fault, describe_performance
 from meshproof.analysis.survival.availability import (
     MIN_ACKS,
     AccessType,
@@ -17,7 +19,7 @@ from meshproof.analysis.survival.availability import (
     select_operations,
     unobserved_time,
 )
-from meshproof.analysis.survival.impact import check_canaries_after_healing, check_user_data, primary_regions
+from meshproof.analysis.survival.impact import check_user_data, primary_regions
 from meshproof.analysis.survival.outages import (
     REGION_LOSS_MODES,
     check_durability,
@@ -35,7 +37,7 @@ from meshproof.model.facts.operation import OperationResult
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Findings, Outcome
 
 PROCESS_FAILURES = (OutageMode.PODS, OutageMode.POWER, OutageMode.HANG)
 PARTITIONS = (OutageMode.ISOLATION, OutageMode.ONE_WAY)
@@ -136,11 +138,11 @@ def _check_downtime(
     """Compare the read and write downtime of every surviving region with the RTO budget."""
     budget = plan.budgets.rto.total_seconds()
     all_gaps, all_violations = list(gaps), list(violations)
-    measurements: list[Availability] = []
+    measurements: dict[Availability, Outage] = {}
     complete = list(complete_outages(relevant, all_gaps, "operations"))
     for outage in complete:
         for availability in measure_regions(outage, surviving_regions(plan, outage)):
-            measurements.append(availability)
+            measurements[availability] = outage
             subject, expected = outage.about(availability.subject), f"an RTO of at most {budget:g} s"
             if not availability.baseline_acks or not availability.attempted:
                 all_gaps += sample_size_gaps(outage, availability)
@@ -156,21 +158,25 @@ def _check_downtime(
             else:
                 all_gaps += sample_size_gaps(outage, availability)
     user_data = check_user_data(plan, complete)
+    service = Findings()
+    for outage in complete:
+        service.add(check_during_fault(plan, outage))
     summary = ""
     if measurements:
         slowest = max(measurements, key=lambda availability: availability.downtime)
         canaries = "".join(f", {name} {downtime:.1f} s" for name, downtime in user_data.canaries.items())
         summary = f"RTO {slowest.downtime:.1f} s (budget {budget:g} s; {slowest.subject}){canaries}. "
-        summary += f"{_describe_rpo(plan, relevant)}; {format_failed_share(complete)}"
+        summary += f"{_describe_rpo(plan, relevant)}; {format_failed_share(complete)}; "
+        summary += describe_performance(measurements[slowest])
     return conclude_outages(
         expected=f"When {condition}, the other regions resume reads and writes within the RTO of {budget:g} s",
         outages=relevant,
         examined=len(measurements),
-        violations=all_violations + user_data.violations,
-        gaps=all_gaps + user_data.gaps,
+        violations=all_violations + user_data.violations or service.violations,  # they would repeat an exceeded RTO
+        gaps=all_gaps + user_data.gaps or service.gaps,
         what="read and write workloads in surviving regions",
         summary=summary,
-        warnings=[*warnings, *user_data.warnings],
+        warnings=[*warnings, *(coverage_remarks(plan) if complete else ()), *service.warnings, *user_data.warnings],
     )
 
 
@@ -244,11 +250,10 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
         violations += anomalies
         gaps += _post_recovery_gaps(outage, recovered)
         interruptions, remarks = _check_rejoin_downtime(plan, outage)
-        violations += interruptions
-        warnings += remarks
-        canaries = check_canaries_after_healing(plan, outage)
-        violations += canaries.violations
-        gaps += canaries.gaps
+        service = check_after_healing(plan, outage)
+        violations += interruptions or service.violations
+        gaps += service.gaps
+        warnings += remarks + service.warnings
     return conclude_outages(
         expected=f"The database is fully replicated within {limit:g} s of healing, without intervention",
         outages=relevant,

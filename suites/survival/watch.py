@@ -1,7 +1,10 @@
 """The verdicts of `meshproof watch`: its own (OPS-WATCH), and those of the survival checks on what it recorded."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+from meshproof.analysis.service.indicator import Kind
+from meshproof.analysis.service.measure import check_service, coverage_remarks
 from meshproof.analysis.survival.outages import final_read_gaps, history_findings
 from meshproof.analysis.watch.downtime import Service, Totals
 from meshproof.analysis.watch.loss import MIN_LOSS_S
@@ -29,7 +32,7 @@ def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None)
         verdicts["OPS-WATCH-001"] = _check_downtime(result.totals, Service.TCP, plan.budgets.stall)
     verdicts["OPS-WATCH-002"] = _check_downtime(result.totals, Service.DNS, plan.budgets.stall)
     if record.checked:
-        verdicts["OPS-WATCH-003"] = _check_downtime(result.totals, Service.SQL, plan.budgets.rto)
+        verdicts["OPS-WATCH-003"] = _check_service(plan, result.totals)
         verdicts["DB-SURV-005"] = _check_durability(plan, record, record.checked)
     if expected_loss:
         verdicts["OPS-WATCH-004"] = loss = _check_loss(record, expected_loss)
@@ -52,15 +55,42 @@ def _check_survival(plan: Plan, record: Outage) -> dict[str, Verdict]:
     return {requirement: check(plan, [record]) for requirement, check in checks.items()}
 
 
+def _check_service(plan: Plan, totals: Totals) -> Verdict:
+    """A change may take any number of nodes down while the others serve, provided that they return."""
+    redundancy = [each for each in totals.indicators if each.kind is Kind.REDUNDANCY]
+    found = check_service(plan, (replace(x, seconds=0) if x in redundancy else x for x in totals.indicators))
+    not_returned = [
+        Finding(each.subject, "as many as at the start", f"{each.worse} at the end of the watch")
+        for each in redundancy
+        if each.worse
+    ]
+    remarks = [f"{each.subject}: {each.describe()}" for each in redundancy if each.seconds and not each.worse]
+    downtime = max((each.seconds for each in totals.indicators if each.kind is Kind.AVAILABILITY), default=0.0)
+    limit = plan.budgets.rto.total_seconds()
+    return conclude(
+        expected=f"The database is degraded for at most {limit:g} s in total, and ends no worse than it started",
+        examined=found.examined if totals.slowest.throughput or found.violations else 0,
+        violations=not_returned + found.violations,
+        gaps=_unobserved_gaps(totals) + found.gaps,
+        what="service indicators",
+        measured=f"total downtime {downtime:.1f} s, budget {limit:g} s; {totals.slowest.compare(totals.usual)}",
+        warnings=[*coverage_remarks(plan), *found.warnings, *remarks],
+    )
+
+
+def _unobserved_gaps(totals: Totals) -> list[Finding]:
+    return [
+        Finding(RegionRef(region), "to be observed", f"not observed for {seconds:.1f} s", reason=GapReason.UNOBSERVED)
+        for region, seconds in totals.unobserved.items()
+    ]
+
+
 def _check_downtime(totals: Totals, service: Service, budget: timedelta) -> Verdict:
     limit = budget.total_seconds()
     expected = f"{service.value} is interrupted for at most {limit:g} s"
     series = totals.series[service]
     violations = []
-    gaps = [
-        Finding(RegionRef(region), "to be observed", f"not observed for {seconds:.1f} s", reason=GapReason.UNOBSERVED)
-        for region, seconds in totals.unobserved.items()
-    ]
+    gaps = _unobserved_gaps(totals)
     for subject, total in sorted(series.items(), key=lambda each: each[1].downtime, reverse=True):
         if total.downtime > limit:
             observed = (
@@ -68,8 +98,8 @@ def _check_downtime(totals: Totals, service: Service, budget: timedelta) -> Verd
                 f"(budget {limit:g} s); {total.failures} of {total.attempts} attempts failed"
             )
             violations.append(Finding(subject, expected, observed))
-        elif total.refusal or total.failing:
-            gaps.append(Finding(subject, expected, total.refusal or "still failing when the watch ended"))
+        elif total.failing:
+            gaps.append(Finding(subject, expected, "still failing when the watch ended"))
     longest = max((total.downtime for total in series.values()), default=0.0)
     failures = sum(total.failures for total in series.values())
     attempts = sum(total.attempts for total in series.values())
@@ -78,7 +108,7 @@ def _check_downtime(totals: Totals, service: Service, budget: timedelta) -> Verd
         examined=len(series) if attempts else 0,
         violations=violations,
         gaps=gaps,
-        what="SQL workloads" if service is Service.SQL else f"{service.value} paths",
+        what=f"{service.value} paths",
         measured=f"longest downtime {longest:.1f} s, budget {limit:g} s; {failures} of {attempts} attempts failed",
     )
 

@@ -28,13 +28,17 @@ requirements:
     layer: dns
 
   OPS-WATCH-003:
-    title: Reads and writes are never interrupted for longer than the RTO.
+    title: The database is degraded for no longer than the RTO in total, and ends no worse than it started.
     severity: blocker
     method:
-      observation: SQL clients in every region use a temporary database, and run `database.canaries`.
-      met: No interruption is longer than `budgets.rto`, apart from the clients in a region whose loss is expected.
-      violated: An interruption is longer, or a region's nodes report unavailable ranges for longer.
-      inconclusive: As for OPS-WATCH-001, or the server refused statements.
+      observation: >-
+        SQL clients in every region use a temporary database, and run `database.canaries`. The nodes' metrics and pods
+        are polled.
+      met: No symptom adds up to more than `budgets.rto`, apart from those of a region whose loss is expected.
+      violated: >-
+        Statements fail or are slow, or ranges do not serve, for longer. Also if a node crashes, or if fewer are live and
+        Ready at the end than at the start.
+      inconclusive: As for OPS-WATCH-001, the server refused statements, or the metrics or pods were not read.
     remedy: *remedy
     layer: service
 

@@ -1,4 +1,4 @@
-"""Predict which data an outage leaves without a quorum, and compare that with unavailable ranges and canaries."""
+"""Predict which data an outage leaves without a quorum, and measure the RTO of the canaries that keep it."""
 
 import shlex
 from collections import Counter
@@ -9,21 +9,16 @@ from meshproof.analysis.formation.members import database_of, member_of
 from meshproof.analysis.formation.placement import by_actual_region, is_shared, loses_quorum, placement_gaps
 from meshproof.analysis.survival.availability import (
     HITLESS_MODES,
-    by_data,
-    excused_time,
     format_errors,
-    is_error,
-    longest_downtime,
     measure_data,
 )
 from meshproof.analysis.survival.outages import surviving_regions
-from meshproof.model.facts import COCKROACHDB, Database, Impact, Milestone, Outage, Placement, RangeSample
+from meshproof.model.facts import Database, Impact, Outage, Placement, RangeSample
 from meshproof.model.facts.database import TEMPORARY_PREFIX, SurvivalGoal, count_ranges, split_owner
 from meshproof.model.facts.operation import CANARY
 from meshproof.model.fleet import OutageMode
-from meshproof.model.formatting import format_list, grouped, pluralize
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import DatabasePlan, Plan
-from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding
 
 SYSTEM, UNKNOWN, ALL = "system", "unknown", "all"
@@ -31,9 +26,6 @@ SYSTEM, UNKNOWN, ALL = "system", "unknown", "all"
 
 SINGLE_POD_MODES = (OutageMode.POD_EACH, OutageMode.SHUTDOWN)
 """These take the first pod of each target region, by name."""
-
-MAX_SAMPLE_AGE_S = 20.0
-"""A region's last count must be this recent when the fault is healed. Nodes refresh the metric every 10 s."""
 
 
 def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Sequence[str]) -> Impact:
@@ -98,19 +90,10 @@ def unavailable_ranges(
     latest: dict[str, int] = {}
     totals: dict[float, int] = {}
     for sample in sorted(samples, key=lambda sample: sample.at):
-        if sample.region in regions and since <= sample.at < until:
+        if sample.region in regions and since <= sample.at < until and sample.unavailable is not None:
             latest[sample.node] = sample.unavailable
             totals[sample.at] = sum(latest.values())
     return list(totals.items())
-
-
-def longest_excess(totals: Iterable[tuple[float, int]], predicted: int) -> float:
-    """Return the longest time (s) for which more ranges were unavailable than predicted."""
-    longest, start = 0.0, None
-    for at, total in totals:
-        start = None if total <= predicted else at if start is None else start
-        longest = max(longest, 0.0 if start is None else at - start)
-    return longest
 
 
 def spared_canaries(plan: Plan, impact: Impact) -> set[str]:
@@ -120,35 +103,14 @@ def spared_canaries(plan: Plan, impact: Impact) -> set[str]:
 
 
 def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
-    """Compare unavailable ranges and canaries in the surviving regions with the prediction and the RTO budget."""
+    """Compare the RTO of the canaries in the surviving regions with the prediction and the budget."""
     found = UserDataFindings()
     for outage in outages:
         if outage.impact is not None:
             if outage.impact != Impact(ranges=outage.impact.ranges):
                 found.warnings.append(f"{outage.name}: accepted, and not evaluated: {describe_impact(outage.impact)}")
-            if outage.engine == COCKROACHDB:
-                _check_ranges(plan, outage, outage.impact, found)
             _check_canaries(plan, outage, outage.impact, found)
     return found
-
-
-def _check_ranges(plan: Plan, outage: Outage, impact: Impact, found: UserDataFindings) -> None:
-    survivors, budget = surviving_regions(plan, outage), plan.budgets.rto.total_seconds()
-    since, until = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
-    totals = unavailable_ranges(outage.ranges, survivors, since, until)
-    subject, expected = outage.about("ranges_unavailable"), f"at most {impact.ranges} after {budget:g} s"
-    excess, most = longest_excess(totals, impact.ranges), max((total for _, total in totals), default=0)
-    observed = f"up to {pluralize(most, 'range')} unavailable for {excess:.1f} s, of {impact.ranges} predicted"
-    late = max(since, until - MAX_SAMPLE_AGE_S)
-    if excess > budget:
-        cause = "replicas moved after the prediction, or a node in a surviving region failed"
-        found.violations.append(Finding(subject, expected, observed, cause))
-    elif missing := [region for region in survivors if not unavailable_ranges(outage.ranges, [region], late, until)]:
-        found.gaps.append(Finding(subject, expected, f"not read in {format_list(missing)} at the end of the outage"))
-    elif totals and totals[-1][1] > impact.ranges:
-        found.gaps.append(Finding(subject, expected, f"{observed}, until the fault was healed"))
-    elif most > impact.ranges:
-        found.warnings.append(f"{outage.name}: {observed}")
 
 
 def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataFindings) -> None:
@@ -161,30 +123,6 @@ def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataF
             finding = Finding(outage.about(canary.subject), f"an RTO of at most {budget:g} s", observed)
             exceeded = canary.exceeds(budget, replace(outage, operations=tuple(queries)))
             (found.violations if exceeded else found.gaps).append(finding)
-
-
-def check_canaries_after_healing(plan: Plan, outage: Outage) -> UserDataFindings:
-    """Verify that the canaries stay available during the rejoin, and all work after it. Requires a recovered outage."""
-    found = UserDataFindings()
-    budget = plan.budgets.rto.total_seconds()
-    spared = spared_canaries(plan, outage.impact or Impact())
-    healing, recovered, ended = outage.times(Milestone.HEALING, Milestone.RECOVERED, Milestone.ENDED)
-    expected = f"at most {budget:g} s of downtime after healing"
-    for region in (each.name for each in plan.regions):
-        survived = region not in outage.regions
-        for name, queries in by_data(outage.canaries, region).items():
-            since = healing if survived and name in spared else recovered
-            downtime = longest_downtime(outage, queries, since, ended)
-            subject = outage.about(f"{name} in " + RegionRef(region))
-            errors = format_errors(op for op in queries if op.completed > since)
-            finding = Finding(subject, expected, f"unavailable for {downtime:.1f} s after healing (errors: {errors})")
-            excused = excused_time(replace(outage, operations=tuple(queries)), region, since, ended)
-            # In a restored region, it may be the client's own probe pod that has not returned.
-            if survived and downtime - excused > budget:
-                found.violations.append(finding)
-            elif downtime > budget or is_error(queries[-1]):
-                found.gaps.append(finding)
-    return found
 
 
 def primary_regions(database: DatabasePlan, goals: Iterable[SurvivalGoal]) -> list[str]:

@@ -1,9 +1,13 @@
 """Find the periods in which one client's service was down or unreliable. A few successes do not end such a period."""
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from typing import TypeAlias
+
+Interval: TypeAlias = tuple[float, float]
+"""(from, until) in seconds on the monotonic clock."""
 
 STABLE_S = 10.0
 """Service has resumed when it has had no error and no stall for this long (s)."""
@@ -45,13 +49,33 @@ def find_interruptions(
         stall: a longer interval (s) between two responses is a stall.
     """
     times = [since, *(at for at in responses if since < at < until), until]
+    return join_interruptions(_unavailable_intervals(times, errors, stall))
+
+
+def join_interruptions(unavailable: Iterable[Interval]) -> list[Interruption]:
+    """Return the interruptions that sorted intervals without service amount to."""
     found: list[Interruption] = []
-    for start, end in _unavailable_intervals(times, errors, stall):
+    for start, end in unavailable:
         if found and start - found[-1].until < STABLE_S:
             found[-1] = Interruption(found[-1].since, end, unavailable=found[-1].unavailable + end - start)
         else:
             found.append(Interruption(start, end, unavailable=end - start))
     return [each for each in found if each.unavailable > NEGLIGIBLE_S]
+
+
+def is_within(at: float, intervals: Iterable[Interval]) -> bool:
+    """Return whether a time is in any of the intervals."""
+    return any(since <= at <= until for since, until in intervals)
+
+
+def overlap(interval: Interval, others: Iterable[Interval]) -> float:
+    """Return how much (s) of an interval the others cover. They may overlap each other."""
+    position, end = interval
+    covered = 0.0
+    for since, until in sorted(others):
+        covered += max(0.0, min(until, end) - max(since, position))
+        position = max(position, until)
+    return covered
 
 
 def _unavailable_intervals(

@@ -1,4 +1,4 @@
-"""Add up the downtime of SQL, TCP and DNS over the records of a watch, in constant space."""
+"""Add up the downtime of TCP and DNS, and the service indicators, over the records of a watch, in constant space."""
 
 import math
 from bisect import bisect_left
@@ -8,12 +8,14 @@ from enum import Enum
 from itertools import groupby, pairwise, product
 from typing import NamedTuple
 
+from meshproof.analysis.service.clients import Performance
+from meshproof.analysis.service.indicator import Indicator, Window, add_up
+from meshproof.analysis.service.measure import Samples, measure_service
 from meshproof.analysis.survival import availability
-from meshproof.analysis.survival.interruptions import find_interruptions
+from meshproof.analysis.survival.interruptions import Interval, find_interruptions, is_within, overlap
 from meshproof.analysis.survival.network import DEFINITIVE_RCODES
-from meshproof.analysis.watch.loss import Interval, database_answers, is_within, overlap
+from meshproof.analysis.watch.loss import database_answers
 from meshproof.model.facts import Milestone, Outage
-from meshproof.model.facts.operation import Operation
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
@@ -46,18 +48,16 @@ class Series:
     region: str
     remote: str
     attempts: Sequence[Attempt]
-    operations: Sequence[Operation] = ()
 
 
 @dataclass
 class Total:
-    """One series over the whole watch.
+    """One series of TCP or DNS over the whole watch.
 
     Attributes:
         downtime: the longest (s).
         began: when that began (Unix time).
         failing: whether its last two attempts failed.
-        refusal: why the server refused an operation, or "".
     """
 
     attempts: int = 0
@@ -65,15 +65,26 @@ class Total:
     downtime: float = 0.0
     began: float = 0.0
     failing: bool = False
-    refusal: str = ""
 
 
 @dataclass
 class Totals:
-    """The totals by service and subject, and by region the longest time (s) for which it was not observed."""
+    """The totals of a watch.
+
+    Attributes:
+        series: by service and subject.
+        unobserved: by region, the longest time (s) for which it was not observed.
+        indicators: those of the database's service, against `baseline`.
+        usual: the performance in the baseline.
+        slowest: that of the record with the highest latency.
+    """
 
     series: dict[Service, dict[str, Total]] = field(default_factory=lambda: {each: {} for each in Service})
     unobserved: dict[str, float] = field(default_factory=dict)
+    baseline: Samples = field(default_factory=Samples)
+    indicators: list[Indicator] = field(default_factory=list)
+    usual: Performance = field(default_factory=Performance)
+    slowest: Performance = field(default_factory=Performance)
 
     def add(self, plan: Plan, record: Outage, since: float, replacements: Mapping[str, Sequence[Interval]]) -> float:
         """Add a record from `since` on, except the `replacements` of probe pods. Return its longest downtime (s)."""
@@ -85,12 +96,25 @@ class Totals:
                 if (seconds := end - start - overlap((start, end), lost[region])) > availability.MAX_SILENCE_S:
                     self.unobserved[region] = max(seconds, self.unobserved.get(region, 0.0))
         longest = 0.0
-        for series in (*series_of(plan, record), *_range_series(record)):
+        if record.engine:
+            expected = {region: interval for region in lost for interval in lost[region]}
+            (until,) = record.times(Milestone.ENDED)
+            longest = self._add_service(
+                plan, record, Window(since, until, expected, ignored=replacements, unobserved=silent)
+            )
+        for series in (each for each in series_of(plan, record) if each.service is not Service.SQL):
             excused = [*lost[series.region], *lost[series.remote], *silent[series.region], *replacements[series.region]]
             if series.service is Service.TCP:
                 excused += replacements[series.remote]
             longest = max(longest, self._add_series(record, series, since, excused))
         return longest
+
+    def _add_service(self, plan: Plan, record: Outage, window: Window) -> float:
+        indicators = measure_service(plan, self.baseline, Samples.of(record), window)
+        self.indicators = add_up([*self.indicators, *indicators])
+        performance = Performance.of(record.operations, window.since, window.until)
+        self.slowest = max(self.slowest, performance, key=lambda each: each.latency)
+        return max(each.seconds for each in indicators)
 
     def _add_series(self, record: Outage, series: Series, since: float, excused: Sequence[Interval]) -> float:
         total = self.series[series.service].setdefault(series.subject, Total())
@@ -98,10 +122,8 @@ class Totals:
         total.attempts += len(counted)
         total.failures += sum(not each.ok for each in counted)
         total.failing = not any(each.ok or is_within(each.at, excused) for each in series.attempts[-2:])
-        errors = filter(availability.is_error, series.operations)
-        total.refusal = next(filter(None, map(availability.refusal_of, errors)), total.refusal)
         longest = 0.0
-        for start, end in _down_intervals(record, series, counted, since):
+        for start, end in _down_intervals(record, counted, since):
             longest = max(longest, end - start - overlap((start, end), excused))
             if longest > total.downtime:
                 total.downtime = longest
@@ -117,7 +139,7 @@ def series_of(plan: Plan, record: Outage) -> Iterator[Series]:
             if operations := availability.select_operations(tables[name], region, work):
                 attempts = [Attempt(op.completed, not availability.is_error(op)) for op in operations]
                 subject = f"{work.value} of {name} in " + RegionRef(region)
-                yield Series(Service.SQL, subject, region, region, attempts, operations)
+                yield Series(Service.SQL, subject, region, region, attempts)
     paths = (((path.source, path.target), Attempt(path.at, path.answered)) for path in record.paths)
     yield from _network_series(Service.TCP, paths)
     yield from _network_series(Service.DNS, _dns_attempts(plan, record))
@@ -152,30 +174,15 @@ def _times_without_pods(record: Outage, region: str, margin: float) -> list[floa
     return sorted(at for at in empty if is_within(at, absences))
 
 
-def _range_series(record: Outage) -> Iterator[Series]:
-    """Yield the polls of each region's unavailable ranges. Neither the workload nor a canary need use those."""
-    for region, samples in grouped((each.region, each) for each in record.ranges).items():
-        polls = grouped((each.at, each.unavailable) for each in samples)
-        attempts = sorted(Attempt(at, ok=not any(counts)) for at, counts in polls.items())
-        yield Series(Service.SQL, "ranges of the nodes in " + RegionRef(region), region, region, attempts)
-
-
-def _down_intervals(record: Outage, series: Series, attempts: Sequence[Attempt], since: float) -> Iterator[Interval]:
-    """Yield the interruptions, and what is too short for one but can exceed a budget: slow or consecutive failures."""
+def _down_intervals(record: Outage, attempts: Sequence[Attempt], since: float) -> Iterator[Interval]:
+    """Yield the interruptions, and what is too short for one but can exceed a budget: consecutive failures."""
     (end,) = record.times(Milestone.ENDED)
-    refused = {op.completed for op in series.operations if op.code and availability.refusal_of(op)}
-    if series.operations:
-        found = availability.client_interruptions(record, series.operations, since, end)
-        yield from ((op.invoked, op.completed) for op in series.operations if op.invoked >= since)
-    elif series.service is Service.SQL:  # ranges are polled too rarely to tell what happened between two polls
-        found = []
-    else:
-        responses = [each.at for each in attempts if each.ok]
-        errors = [each.at for each in attempts if not each.ok]
-        found = find_interruptions(responses, errors, since=since, until=end, stall=math.inf)
-        found = [each for each in found if bisect_left(errors, each.until) - bisect_left(errors, each.since) > 2]
-    yield from ((each.since, each.until) for each in found)
-    for ok, equal in groupby(attempts, key=lambda each: each.ok or each.at in refused):
+    responses = [each.at for each in attempts if each.ok]
+    errors = [each.at for each in attempts if not each.ok]
+    for found in find_interruptions(responses, errors, since=since, until=end, stall=math.inf):
+        if bisect_left(errors, found.until) - bisect_left(errors, found.since) > 2:
+            yield found.since, found.until
+    for ok, equal in groupby(attempts, key=lambda each: each.ok):
         if not ok:
             failures = list(equal)
             yield failures[0].at, failures[-1].at

@@ -3,15 +3,11 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from typing import TypeAlias
 
 from meshproof.analysis.survival.availability import is_error
-from meshproof.analysis.survival.interruptions import STABLE_S
+from meshproof.analysis.survival.interruptions import STABLE_S, Interval, is_within, overlap
 from meshproof.model.facts import Milestone, Outage, OutageEvent
 from meshproof.model.fleet import OutageMode
-
-Interval: TypeAlias = tuple[float, float]
-"""(from, until) in seconds on the monotonic clock."""
 
 MIN_LOSS_S = 10.0
 """A region is lost if requests to it have failed for this long, and none has succeeded."""
@@ -74,21 +70,6 @@ def with_loss(record: Outage, loss: Loss, recovered: float | None) -> Outage:
     }
     events = tuple(OutageEvent(milestone, at) for milestone, at in times.items() if at is not None)
     return replace(record, name=f"loss-{loss.region}", mode=loss.mode, regions=(loss.region,), events=events)
-
-
-def is_within(at: float, intervals: Iterable[Interval]) -> bool:
-    """Return whether a time is in any of the intervals."""
-    return any(since <= at <= until for since, until in intervals)
-
-
-def overlap(interval: Interval, others: Iterable[Interval]) -> float:
-    """Return how much (s) of an interval the others cover. They may overlap each other."""
-    position, end = interval
-    covered = 0.0
-    for since, until in sorted(others):
-        covered += max(0.0, min(until, end) - max(since, position))
-        position = max(position, until)
-    return covered
 
 
 def _silences(answers: Iterable[float], failures: Sequence[float], end: float) -> list[Interval]:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.cli.coverage import policy_limits, predict_coverage, tier_coverage
 from meshproof.cli.output import StatusLine, json_option
 from meshproof.gathering.dry_run import Diagnostic, check_admission
@@ -78,7 +79,7 @@ def doctor(
     results = predict_coverage(fleet, all_outages=outages == "all", limits=limits)
     tiers = tier_coverage(fleet, all_outages=outages == "all")
     gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
-    if local := list(_check_file(environment, gate)):
+    if local := list(_check_file(environment, fleet, gate)):
         diagnostics[str(file)] = local
     failed = any(each.level == "error" for group in diagnostics.values() for each in group)
     answers = predict_answers(results, fleet.plan)
@@ -154,7 +155,9 @@ def _check_traffic(traffic: ProbeTraffic, region: str, command: str) -> list[Dia
     return found or [Diagnostic("ok", "network policy allows the probes")]
 
 
-def _check_file(environment: Environment, gate: Gate) -> Iterator[Diagnostic]:
+def _check_file(environment: Environment, fleet: Fleet, gate: Gate) -> Iterator[Diagnostic]:
+    if fleet.database:
+        yield from (Diagnostic("warning", remark) for remark in coverage_remarks(fleet.plan))
     for extra in extras_for(environment):
         if not has_extra(extra):
             yield Diagnostic("warning", str(missing_extra(extra)))

@@ -11,6 +11,7 @@ from textwrap import indent
 import click
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES, describe_impact, missing_acceptance, predict_impact
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.cli.coverage import disruptive_checks
@@ -102,6 +103,7 @@ def plan(
         lines += ["", f"{number}. {title}", *details]
     lines += [
         "",
+        *(f"WARNING: {remark}." for remark in (coverage_remarks(fleet.plan) if experiments else ())),
         "The primary region is that of your databases, or else the one that leads the temporary test database.",
         "They run one at a time. Just before each, the database's health, the impact and the rollback are checked.",
         f"If the run is killed, `meshproof heal {file}` rolls back, on any machine.",

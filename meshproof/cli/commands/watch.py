@@ -31,6 +31,7 @@ from meshproof.probes import preflight
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.observers.formation.workloads import sample_pods
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.namespace import NAMESPACES
@@ -166,6 +167,7 @@ class _Session:
         preflight.check(clusters)
         self.fleet = replace(self.fleet, identities=preflight.identify_clusters(clusters))
         ttl = (self.duration or MAX_DURATION) + self.fleet.plan.budgets.rejoin + POD_TTL
+        first_pods = sample_pods(clusters, clusters.regions) if self.fleet.database else []
         probe_set = _deploy(clusters, ttl, stack)
         tunnels = stack.enter_context(closing(Tunnels(clusters, probe_set)))
         database = workload = None
@@ -182,7 +184,7 @@ class _Session:
         monitor = SupervisedMonitor(clusters, probe_set, database, tunnels)
         watcher = Watcher(self.fleet, monitor, workload, expected_loss=self.expected_loss, show=self._show)
         stack.callback(watcher.stop)
-        watcher.start()
+        watcher.start(first_pods)
         return watcher
 
     def _show(self, states: Mapping[str, str]) -> None:

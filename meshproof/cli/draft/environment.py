@@ -47,6 +47,10 @@ _ACCESS = """\
   #   ca_file: certs/ca.crt
   #   certificate: certs/client.root.crt
   #   key: certs/client.root.key"""
+_CANARIES = """\
+  # Outages, `watch` and the stop condition measure your own tables only through these read-only queries.
+  # canaries:
+  #   orders: {database: shop, query: SELECT id FROM orders LIMIT 1}"""
 _POLICY = (
     "A least-privilege baseline, NOT derived from the rules of your policies. A run reports any other flow that they "
     "allow to or from the database. Add a role and a flow for each one that you intend, such as metrics "
@@ -194,7 +198,7 @@ def _sections(regions: Mapping[str, Survey], login: Mapping[str, str]) -> Iterat
         yield comment("No CockroachDB pods were found, so the database and its network policy are not verified.")
         return
     access = {key: Entry(value) for key, value in login.items()}
-    yield [*render({"database": {**database, "access": access}}), *([] if login else [_ACCESS])]
+    yield [*render({"database": {**database, "access": access}}), _CANARIES, *([] if login else [_ACCESS])]
     policy, enabled = policy_section(regions, database)
     lines = list(render({"policy": policy}))
     yield comment(_POLICY) + (lines if enabled else comment(_NO_POLICY) + [f"# {line}" for line in lines])

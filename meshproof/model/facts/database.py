@@ -190,6 +190,7 @@ class ReplicationCount:
         tripped: its replicas whose circuit breaker has tripped, so that they reject requests.
         slow_raft: its requests that are stuck in Raft.
         live_nodes: the nodes that it considers live; 0 if it is not live itself. Not available over SQL.
+        quiescent: its replicas that are idle, and neither send nor expect Raft heartbeats.
     """
 
     node: str
@@ -200,6 +201,7 @@ class ReplicationCount:
     tripped: int | None = None
     slow_raft: int | None = None
     live_nodes: int | None = None
+    quiescent: int | None = None
 
 
 @dataclass(frozen=True)

@@ -1,8 +1,10 @@
 """Facts recorded during an injected outage: timeline, SQL history, network samples and pod states."""
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, fields
 from enum import Enum
 
+from meshproof.model.facts.database import ReplicationCount
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.operation import Operation
 from meshproof.model.facts.workloads import DatabasePod
@@ -107,12 +109,53 @@ class ReadinessSample:
 
 @dataclass(frozen=True)
 class RangeSample:
-    """The `ranges_unavailable` metric of a CockroachDB node, read from `region`."""
+    """The gauges of a CockroachDB node, read from `region`. See `ReplicationCount`; None is unknown."""
 
     at: float
     region: str
     node: str
-    unavailable: int
+    unavailable: int | None
+    ranges: int | None = None
+    leaders: int | None = None
+    tripped: int | None = None
+    slow_raft: int | None = None
+    live_nodes: int | None = None
+    quiescent: int | None = None
+
+    @classmethod
+    def of(cls, at: float, region: str, count: ReplicationCount) -> "RangeSample":
+        """Take the fields of the same names from a count."""
+        return cls(at, region, **{each.name: getattr(count, each.name) for each in fields(cls)[2:]})
+
+
+@dataclass(frozen=True)
+class PodState:
+    """The fields of a `DatabasePod` that are polled."""
+
+    name: str
+    uid: str
+    ready: bool
+    restarts: int
+
+
+@dataclass(frozen=True)
+class PodSample:
+    """The database pods that a region's API server lists."""
+
+    at: float
+    region: str
+    pods: tuple[PodState, ...]
+
+    @classmethod
+    def of(cls, at: float, region: str, pods: Iterable[DatabasePod]) -> "PodSample":
+        """Sample those of the pods that are in the region. One that is terminating does not count as Ready."""
+        own = (pod for pod in pods if pod.region == region)
+        return cls(at, region, tuple(PodState(x.name, x.uid, x.ready and not x.terminating, x.restarts) for x in own))
+
+    @property
+    def ready(self) -> int:
+        """The number of Ready pods."""
+        return sum(pod.ready for pod in self.pods)
 
 
 @dataclass(frozen=True)
@@ -188,6 +231,7 @@ class Outage(FactFamily):
         canaries: the history of the queries in `database.canaries`.
         watched: nothing was injected. The mode and the milestones are inferred, and `regions` may be empty.
         checked: if set, it replaces the check of `operations`, which then lack their outputs.
+        pods: the database pods throughout; None in older recordings.
     """
 
     name: str
@@ -217,6 +261,7 @@ class Outage(FactFamily):
     canaries: tuple[Operation, ...] = ()
     watched: bool = False
     checked: CheckedHistory | None = None
+    pods: tuple[PodSample, ...] | None = None
 
     def about(self, detail: str = "", *, anomaly: str = "") -> Subject:
         """Return the subject "NAME", "NAME: DETAIL" or "NAME: ANOMALY", which refers to the outage and its regions."""

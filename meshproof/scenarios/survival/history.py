@@ -20,7 +20,7 @@ from meshproof.model.facts.operation import READS, Operation, OperationResult, O
 from meshproof.polling import poll
 from meshproof.probes.database.interface import OperationResponse
 
-POLL_INTERVAL_S = 0.05
+POLL_INTERVAL_S = 0.2
 
 
 class HistoryRecorder:
@@ -32,6 +32,7 @@ class HistoryRecorder:
         self._lock = threading.Lock()
         self._operations: list[Operation] = []
         self._last_acks: dict[tuple[str, str, bool], Operation] = {}
+        self._pending: dict[int, Operation] = {}
         self._number = 0
 
     def invoke(
@@ -41,7 +42,7 @@ class HistoryRecorder:
         with self._lock:
             self._number += 1
             number, now = self._number, time.monotonic()
-            invocation = Operation(
+            invocation = self._pending[number] = Operation(
                 number=number,
                 client=client,
                 region=region,
@@ -73,6 +74,7 @@ class HistoryRecorder:
             )
             outcome = {name: getattr(completion, name) for name in COMPLETION_FIELDS}
             self._write(done=completion.number, at=completion.completed, **outcome)
+            del self._pending[completion.number]
             self._operations.append(completion)
             if completion.result is OperationResult.OK:
                 self._last_acks[completion.region, completion.data, completion.op_type in READS] = completion
@@ -90,6 +92,11 @@ class HistoryRecorder:
         """Return the completed operations in order of invocation."""
         with self._lock:
             return tuple(sorted(self._operations, key=lambda operation: operation.number))
+
+    def pending(self) -> list[Operation]:
+        """Return the operations in flight, as indeterminate ones."""
+        with self._lock:
+            return list(self._pending.values())
 
     def completed_since(self, since: float) -> list[Operation]:
         """Return the operations that completed since that time, the latest first."""

@@ -1,9 +1,11 @@
-"""Sample TCP connectivity, routes, DNS, pod readiness and unavailable ranges from every region during an outage."""
+"""Sample TCP connectivity, routes, DNS, the database's pods and their gauges from every region during an outage."""
 
 import json
+import math
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import timedelta
 
@@ -13,13 +15,22 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import database_container, is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import covers
-from meshproof.model.facts import DatabasePod, DnsSample, Gap, PathSample, RangeSample, ReadinessSample, RouteSample
+from meshproof.model.facts import (
+    DatabasePod,
+    DnsSample,
+    Gap,
+    PathSample,
+    PodSample,
+    RangeSample,
+    ReadinessSample,
+    RouteSample,
+)
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan, RegionPlan
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
 from meshproof.probes.observers.dns.service import DNS_PORT
-from meshproof.probes.observers.formation.workloads import read_pods
+from meshproof.probes.observers.formation.workloads import read_pods, sample_pods
 from meshproof.probes.observers.routing.kernel import routed_prefixes
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent
@@ -33,6 +44,7 @@ ROUNDS_PER_DNS_QUERY = 4
 
 READINESS_INTERVAL = timedelta(seconds=1)
 ROUTES_INTERVAL = timedelta(seconds=2)
+PODS_INTERVAL = timedelta(seconds=3)
 RANGES_INTERVAL = timedelta(seconds=10)
 """Nodes refresh the metric every 10 s, and the page that has it is megabytes long."""
 
@@ -56,6 +68,7 @@ class MonitorSamples:
     names: list[DnsSample] = field(default_factory=list)
     readiness: list[ReadinessSample] = field(default_factory=list)
     ranges: list[RangeSample] = field(default_factory=list)
+    pods: list[PodSample] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
 
@@ -89,7 +102,7 @@ class ProbeMonitor:
 
     def start(self, samples: MonitorSamples | None = None) -> MonitorSamples:
         """Start sampling into the returned object, which is new unless given."""
-        self._stopped.clear()
+        self._stopped = threading.Event()
         self._samples = samples or MonitorSamples()
         tasks: list[tuple[str, tuple[str, ...], Callable[[str], None]]] = [
             *((region, ("paths", "names"), self._watch) for region in self._pods),
@@ -103,6 +116,9 @@ class ProbeMonitor:
         self._threads = [threading.Thread(target=self._sample_until_stopped, args=task, daemon=True) for task in tasks]
         for thread in self._threads:
             thread.start()
+        for region in self._clusters.regions if self._database else ():
+            # `stop` does not wait for these: a request to the API server of a lost region can take minutes.
+            threading.Thread(target=self._poll_pods, args=(region, self._samples, self._stopped), daemon=True).start()
         return self._samples
 
     def stop(self, timeout: float | None = None) -> None:
@@ -187,6 +203,14 @@ class ProbeMonitor:
     def _sample_ranges(self, region: str) -> None:
         if self._database:
             self._samples.ranges.extend(self._database.sample_ranges(region))
+
+    def _poll_pods(self, region: str, samples: MonitorSamples, stopped: threading.Event) -> None:
+        # Separate clients keep the expected failures out of the observers' retry counts.
+        with closing(Clusters(self._clusters.fleet, self._clusters.run_id)) as clusters:
+            clusters.deadline = -math.inf  # the next poll is the retry
+            while not stopped.is_set():
+                samples.pods.extend(sample_pods(clusters, [region]))
+                stopped.wait(PODS_INTERVAL.total_seconds())
 
     def _sample_routes(self, region: str) -> None:
         plan = self._clusters.fleet.plan

@@ -14,29 +14,26 @@ from pathlib import Path
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
+from meshproof.analysis.service.harm import describe_harm, only_appends
+from meshproof.analysis.service.indicator import Indicator, Window
+from meshproof.analysis.service.measure import Samples, is_steady, measure_service
 from meshproof.analysis.survival.availability import (
     MIN_WRITE_ATTEMPTS,
     AccessType,
     exceeds_budget,
-    interruptions_of,
     is_error,
     longest_stall,
     select_operations,
 )
-from meshproof.analysis.survival.harm import describe_harm, only_appends
-from meshproof.analysis.survival.impact import (
-    longest_excess,
-    spared_canaries,
-    unavailable_ranges,
-)
+from meshproof.analysis.survival.impact import spared_canaries
 from meshproof.analysis.survival.interruptions import NEGLIGIBLE_S, STABLE_S
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
-from meshproof.model.facts.operation import READS, TABLE_OPERATIONS, Operation, OperationResult, OperationType
+from meshproof.model.facts.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
 from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
@@ -241,7 +238,7 @@ class _ExperimentRun:
             self._report(f"injecting the fault in {format_list(targets)}")
             self._inject_and_heal(history, samples, targets)
             self._report(f"{format_list(targets)} restored; waiting for full replication")
-            self._wait_for_recovery(history)
+            self._wait_for_recovery(history, samples)
             self._report("verifying the data")
             self._workload.pause()
             self._mark(Milestone.ENDED)
@@ -279,6 +276,7 @@ class _ExperimentRun:
             gaps=(*samples.gaps, *self._gaps),
             impact=self._impact,
             ranges=tuple(samples.ranges),
+            pods=tuple(samples.pods),
             canaries=tuple(operation for operation in operations if operation.is_canary),
         )
 
@@ -381,7 +379,7 @@ class _ExperimentRun:
             sessions = self._open_minority_sessions(minority, stack)
             self._workload.local = False
             try:
-                with self._watchdog(partial(self._downtime, history, samples, survivors)):
+                with self._watchdog(partial(self._degradation, history, samples, targets, self._durations.unconfirmed)):
                     precondition = partial(self._require_safe, history, targets)
                     self._terminations = self._context.outages.begin(order, precondition)
                 if self._aborted:
@@ -399,15 +397,15 @@ class _ExperimentRun:
                 self._mark(Milestone.HEALED)
 
     @contextmanager
-    def _watchdog(self, downtime: Callable[[], timedelta]) -> Iterator[None]:
+    def _watchdog(self, degradation: Callable[[], str]) -> Iterator[None]:
         """Roll back if the database is down for too long while the block still waits for the fault to take effect."""
         finished = threading.Event()
 
         def watch() -> None:
-            while downtime() <= self._durations.unconfirmed:
+            while not (symptom := degradation()):
                 if finished.wait(_WATCHDOG_INTERVAL_S):
                     return
-            self._abort()
+            self._abort(symptom)
             while not finished.wait(_ROLLBACK_INTERVAL_S):
                 self._context.outages.abort()
 
@@ -419,9 +417,8 @@ class _ExperimentRun:
             finished.set()
             thread.join()
 
-    def _abort(self) -> None:
-        limit = self._durations.unconfirmed.total_seconds()
-        reason = f"clients had no service for {limit:g} s while {self._experiment.name} was being injected"
+    def _abort(self, symptom: str) -> None:
+        reason = f"the service degraded while {self._experiment.name} was being injected: {symptom}"
         self._aborted = True
         self._remarks.append(f"rolled back early: {reason}")
         self._mark(Milestone.HEALING)
@@ -434,27 +431,26 @@ class _ExperimentRun:
         spared = spared_canaries(self._context.plan, self._impact)
         return [op for op in history.last_acks(survivors) if not op.is_canary or op.key in spared]
 
-    def _downtime(self, history: HistoryRecorder, samples: MonitorSamples, survivors: Sequence[str]) -> timedelta:
-        """Return for how long a survivor's client or a range has been down since the first action of the injection."""
+    def _measure(
+        self, operations: Sequence[Operation], monitored: MonitorSamples, since: float, lost: Sequence[str]
+    ) -> list[Indicator]:
+        """Measure the service from `since` until now, against that before the injection."""
+        now = time.monotonic()
+        samples = Samples(operations, list(monitored.ranges), list(monitored.pods))
+        window = Window(since, now, lost=dict.fromkeys(lost, (since, now)), impact=self._impact)
+        return measure_service(self._context.plan, samples.between(0, self._first_action or since), samples, window)
+
+    def _degradation(
+        self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], limit: timedelta
+    ) -> str:
+        """Describe a crash or a symptom beyond the limit since the first action, or return "". Doubt is no excuse."""
         since = self._first_action
         if since is None:
-            return timedelta(0)
-        now = time.monotonic()
-        oldest = min((op.completed for op in self._last_acks(history, survivors)), default=now)
-        totals = unavailable_ranges(list(samples.ranges), survivors, since, now)
-        ranges = longest_excess(totals, self._impact.ranges)
-        interrupted = self._interrupted_time(history, survivors, since)
-        return timedelta(seconds=max(now - max(since, oldest), ranges, interrupted))
-
-    def _interrupted_time(self, history: HistoryRecorder, survivors: Sequence[str], since: float) -> float:
-        """Add up (s) the interruptions of the worst client, so that a few successes do not restart the count."""
-        steady, now = self._events[0].at, time.monotonic()
-        clients = grouped((_client_of(op), op) for op in reversed(history.completed_since(steady)))
-        found = (
-            interruptions_of(clients.get(_client_of(op), ()), baseline=(steady, since), since=since, until=now)
-            for op in self._last_acks(history, survivors)
-        )
-        return max((sum(each.unavailable for each in interruptions) for interruptions in found), default=0.0)
+            return ""
+        for each in self._measure([*history.pending(), *history.operations()], samples, since, targets):
+            if each.crashes or each.seconds + each.doubtful > limit.total_seconds():
+                return f"{each.subject}: {each.describe()}"
+        return ""
 
     def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
         """Return (region, delay, its one request, session) for nodes that are about to lose their quorum.
@@ -507,7 +503,7 @@ class _ExperimentRun:
 
         def exceeded() -> bool:
             self._report(self._describe_fault(history, targets, since))
-            return not self._takes_majority and self._downtime(history, samples, survivors) > durations.timeout
+            return not self._takes_majority and bool(self._degradation(history, samples, targets, durations.timeout))
 
         for _ in range(_HOLD_STEPS):
             if history.wait(exceeded, durations.hold / _HOLD_STEPS):
@@ -526,6 +522,7 @@ class _ExperimentRun:
                 all(op.invoked >= held for op in self._last_acks(history, survivors))
                 and (not self._multi_active or sampled.issuperset(survivors))
                 and self._has_enough_samples(history, samples, targets, held)
+                and is_steady(self._measure(history.operations(), samples, since, targets))
             )
 
         history.wait(lambda: done() or exceeded(), durations.timeout)
@@ -578,7 +575,7 @@ class _ExperimentRun:
             return False
         return mode is not OutageMode.ISOLATION or all_unready(samples, targets, since)
 
-    def _wait_for_recovery(self, history: HistoryRecorder) -> None:
+    def _wait_for_recovery(self, history: HistoryRecorder, samples: MonitorSamples) -> None:
         """Wait for full replication, also past its budget: data loss matters most after the hardest outage."""
         healed = time.monotonic()
         budgets = self._context.plan.budgets
@@ -593,9 +590,11 @@ class _ExperimentRun:
         if self._multi_active:
             self._workload.local = True
             self._workload.reconnect()
-        self._observe_recovered(history, healed, recovered=self._mark(Milestone.RECOVERED))
+        self._observe_recovered(history, samples, healed, recovered=self._mark(Milestone.RECOVERED))
 
-    def _observe_recovered(self, history: HistoryRecorder, healed: float, recovered: float) -> None:
+    def _observe_recovered(
+        self, history: HistoryRecorder, samples: MonitorSamples, healed: float, recovered: float
+    ) -> None:
         """Wait until every client has service that lasts, or for long enough to show that one exceeds the RTO."""
         timing = self._context.timing
         stable = min(STABLE_S, self._durations.hold.total_seconds())
@@ -606,6 +605,7 @@ class _ExperimentRun:
                 and not any(map(is_error, history.completed_since(time.monotonic() - stable)))
                 and history.min_acknowledged(self._regions, healed) >= timing.min_acks
                 and history.min_acknowledged(self._regions, recovered) >= timing.min_recovered_acks
+                and is_steady(self._measure(history.operations(), samples, recovered, lost=()))
             )
 
         history.wait(is_stable, timedelta(seconds=stable) + self._context.plan.budgets.rto + OVERRUN)
@@ -673,10 +673,6 @@ def save_logs(context: ExperimentContext, name: str) -> list[str]:
         else:
             remarks.append(f"log of {pod} unavailable: {tail}")
     return remarks
-
-
-def _client_of(operation: Operation) -> tuple[str, str, bool]:
-    return operation.region, operation.data, operation.op_type in READS
 
 
 def _require_healthy(context: ExperimentContext, within: timedelta) -> None:

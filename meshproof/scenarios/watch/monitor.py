@@ -6,7 +6,7 @@ from collections import deque
 from contextlib import closing
 from dataclasses import replace
 
-from meshproof.analysis.watch.loss import Interval
+from meshproof.analysis.survival.interruptions import Interval
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import is_cordoned, list_nodes
 from meshproof.logs import ignore_errors, log

@@ -2,18 +2,22 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import TypeVar
 
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.clients import Performance
+from meshproof.analysis.service.indicator import Indicator, Window
+from meshproof.analysis.service.measure import Samples, is_steady, measure_service
 from meshproof.analysis.survival.availability import MAX_SILENCE_S, MIN_ACKS
 from meshproof.analysis.survival.interruptions import STABLE_S
 from meshproof.analysis.watch.downtime import Series, Service, Totals, series_of
 from meshproof.analysis.watch.loss import Loss, find_loss, with_loss
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
-from meshproof.model.facts import COCKROACHDB, DatabasePod, Impact, Milestone, Outage, OutageEvent
+from meshproof.model.facts import COCKROACHDB, DatabasePod, Impact, Milestone, Outage, OutageEvent, PodSample
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.preconditions import PreconditionError
@@ -93,8 +97,8 @@ class Watcher:
             watched=True,
         )
 
-    def start(self) -> None:
-        """Start sampling, and wait for a baseline. Raises PreconditionError if there is none."""
+    def start(self, first_pods: Sequence[PodSample] = ()) -> None:
+        """Start sampling, and wait for a baseline, to which `first_pods` belong. Raises PreconditionError."""
         if self._workload:
             self._workload.start()
         self._samples = self._monitor.start()
@@ -105,6 +109,8 @@ class Watcher:
                 f"{BASELINE_TIMEOUT.total_seconds():g} s; find the cause with `meshproof run`"
             )
         self._since = time.monotonic()
+        self._totals.baseline = Samples(pods=first_pods) + Samples.of(self._window)
+        self._totals.usual = Performance.of(self._window.operations, self._window.origin, self._since)
 
     def observe(self, until: Callable[[], bool], within: timedelta) -> None:
         """Watch until the condition holds or the time is up."""
@@ -123,9 +129,9 @@ class Watcher:
         budgets = self._plan.budgets
         stable = timedelta(seconds=STABLE_S)
         self.observe(cancelled, within=stable)
-        self.observe(lambda: cancelled() or not self._is_degraded(), within=budgets.rejoin)
+        self.observe(lambda: cancelled() or self._has_rejoined(), within=budgets.rejoin)
         limit = max(budgets.rto, budgets.dns_change) + stable
-        self.observe(lambda: cancelled() or self._is_stable(), within=limit)
+        self.observe(lambda: cancelled() or (self._is_stable() and is_steady(self._recent_indicators())), within=limit)
 
     def finish(self) -> WatchResult:
         """Stop the workload, take the final reads and return the result."""
@@ -176,6 +182,7 @@ class Watcher:
             names=window.names + _take(samples.names),
             readiness=window.readiness + _take(samples.readiness),
             ranges=window.ranges + _take(samples.ranges),
+            pods=(window.pods or ()) + _take(samples.pods),
         )
 
     def _follow_loss(self) -> None:
@@ -209,12 +216,30 @@ class Watcher:
             by_service = grouped((each.service, _is_up(each, now)) for each in series if each.region == region)
             if not by_service or not all(map(all, by_service.values())):
                 self._last_failure = now
-            parts = (f"{service.value} {_state(up)}" for service, up in by_service.items())
+            parts = [f"{service.value} {_state(up)}" for service, up in by_service.items()]
+            parts += self._describe_missing_pods(region)
             observed = any(x.region == region and now - x.at < MAX_SILENCE_S for x in reversed(self._window.names))
             states[region] = ", ".join(parts) if observed else "not observed"
         if self._loss and self._is_degraded():
             states[self._loss.region] = "rejoining" if self._loss.returned else "lost"
         self._show(states)
+
+    def _describe_missing_pods(self, region: str) -> list[str]:
+        last = next((each for each in reversed(self._window.pods or ()) if each.region == region), None)
+        if self._workload and last and last.ready < (planned := database_of(self._plan).replicas_in(region)):
+            return [f"{last.ready} of {planned} database pods Ready"]
+        return []
+
+    def _recent_indicators(self) -> list[Indicator]:
+        if not self._workload:
+            return []
+        recent = _recent(self._window)
+        return measure_service(
+            self._plan, self._totals.baseline, Samples.of(recent), Window(recent.origin, time.monotonic())
+        )
+
+    def _has_rejoined(self) -> bool:
+        return not self._is_degraded() and not any(each.worse for each in self._recent_indicators())
 
     def _recent_series(self) -> list[Series]:
         series = series_of(self._plan, _recent(self._window))
@@ -280,4 +305,5 @@ def _recent(window: Outage) -> Outage:
         names=tuple(each for each in window.names if each.at >= since),
         readiness=tuple(each for each in window.readiness if each.at >= since),
         ranges=tuple(each for each in window.ranges if each.at >= since),
+        pods=tuple(each for each in window.pods or () if each.at >= since),
     )

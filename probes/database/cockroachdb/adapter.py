@@ -291,15 +291,29 @@ class CockroachDB:
         ]
 
     def sample_ranges(self, region: str) -> Sequence[RangeSample]:
-        """Read `ranges_unavailable` of a region's nodes or, if their metrics endpoints fail, of all nodes over SQL."""
+        """Read the gauges of a region's nodes or, if a metrics endpoint fails, of all live nodes over SQL."""
         counts, _, gaps = self._console.metrics(self._members.of(region), within=console.POLL_TIMEOUT)
         if gaps:
-            with closing(self._connect(region, self._plan.login_database, HOST_TIMEOUT, local=True)) as session:
-                counts = statements.read_range_counts(self._status_query(session, console.POLL_TIMEOUT))
+            self._members.refresh_in_background(region)
+            try:
+                counts = self._read_live_counts(region)
+            except DatabaseError:
+                if not counts:
+                    raise
         now = time.monotonic()
-        return [
-            RangeSample(now, region, each.node, each.unavailable) for each in counts if each.unavailable is not None
-        ]
+        return [RangeSample.of(now, region, count) for count in counts]
+
+    def _read_live_counts(self, region: str) -> tuple[ReplicationCount, ...]:
+        """A dead node's last gauges stay in the table, and would count its ranges and leaders a second time."""
+        live: set[str] = set()
+        with closing(self._connect(region, self._plan.login_database, HOST_TIMEOUT, local=True)) as session:
+            query = self._status_query(session, console.POLL_TIMEOUT)
+            counts = statements.read_range_counts(query)
+            with ignore_errors("reading the node states", DatabaseError):
+                live = {node.name for node in statements.read_nodes(query, datetime.now(UTC)) if node.live}
+        if not live:
+            return tuple(replace(count, leaders=None) for count in counts)
+        return tuple(replace(count, live_nodes=len(live)) for count in counts if count.node in live)
 
     def read_placement(self) -> DatabaseFacts:
         """Read the nodes, and the placement of all ranges but those of other runs' temporary databases."""

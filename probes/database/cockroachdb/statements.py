@@ -49,6 +49,7 @@ STORE_GAUGES = {
     "leaders": "replicas.leaders",
     "tripped": "kv.replica_circuit_breaker.num_tripped_replicas",
     "slow_raft": "requests.slow.raft",
+    "quiescent": "replicas.quiescent",
 }
 """The metric behind each field of `ReplicationCount`: https://www.cockroachlabs.com/docs/stable/metrics."""
 

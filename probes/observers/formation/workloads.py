@@ -3,6 +3,7 @@
 Each kind is listed separately, so that a missing RBAC permission affects only the checks of that kind.
 """
 
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 
@@ -18,12 +19,15 @@ from meshproof.kube.database import (
     select_database_pods,
     service_selects,
 )
+from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import may_run_on
 from meshproof.kube.stores import has_ephemeral_store
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     DatabasePod,
     DisruptionBudget,
     NodeCapacity,
+    PodSample,
     StatefulSet,
     Workloads,
 )
@@ -107,6 +111,16 @@ def _http_path(probe: KubeObject | None) -> str:
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
     """Read the database's pods. Raises ApiError."""
     return tuple(read_pod(cluster.region, pod, database) for pod in list_database_pods(cluster, database))
+
+
+def sample_pods(clusters: Clusters, regions: Iterable[str]) -> list[PodSample]:
+    """Sample the database's pods in each of the regions whose API server answers."""
+    samples = []
+    for region in regions:
+        with ignore_errors(f"polling the database pods of {region}", ProbeError):
+            pods = read_pods(clusters.cluster(region), database_of(clusters.fleet.plan))
+            samples.append(PodSample.of(time.monotonic(), region, pods))
+    return samples
 
 
 def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
+import yaml
 
 from meshproof.lab.faults.dns import DEPLOYMENT
 from meshproof.polling import poll
@@ -17,9 +18,17 @@ pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(240)]
 
 
 @contextmanager
-def watching(lab, reports, *options):
+def watching(lab, reports, *options, file=None):
     """The watched command is `cat`, which ends with its input."""
-    argv = [sys.executable, "-m", "meshproof", "watch", lab.folder.environment, f"--reports={reports}", *options]
+    argv = [
+        sys.executable,
+        "-m",
+        "meshproof",
+        "watch",
+        file or lab.folder.environment,
+        f"--reports={reports}",
+        *options,
+    ]
     pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen([*argv, "--", "cat"], cwd=ROOT, text=True, **pipes) as process:
         process.states = {}
@@ -71,16 +80,30 @@ def test_a_dns_rollout_passes_and_is_no_region_loss(lab, control, tmp_path):
     assert (expecting.returncode, results(tmp_path / "b")[1]) == (11, unknown)
 
 
-def test_a_region_loss_made_by_hand_is_measured(lab, control, tmp_path):
+def test_a_region_loss_made_by_hand_is_measured_and_fails_a_watch_that_ends_first(lab, control, tmp_path):
+    environment = yaml.safe_load(lab.folder.environment.read_text())
+    environment.setdefault("budgets", {})["rejoin"] = "1s"
+    impatient = tmp_path / "impatient.yaml"
+    impatient.write_text(yaml.safe_dump(environment))
     path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
     replicas = control.get(LOST, path)["spec"]["replicas"]
-    with watching(lab, tmp_path, f"--expect-loss={LOST}") as process:
-        wait_for(process, {LOST: "SQL up"})
+    with (
+        watching(lab, tmp_path, f"--expect-loss={LOST}") as process,
+        watching(lab, tmp_path / "plain", file=impatient) as plain,
+    ):
+        for each in (process, plain):
+            wait_for(each, {LOST: "SQL up"})
         try:
             control.patch(LOST, path, {"spec": {"replicas": 0}})
             wait_for(process, {region.name: "SQL up" for region in control.plan.regions} | {LOST: "lost"})
+            plain.stdin.close()
+            sys.stderr.write(plain.stderr.read())
         finally:
             control.patch(LOST, path, {"spec": {"replicas": replicas}})
+
+    report, unmet = results(tmp_path / "plain")
+    assert (plain.returncode, unmet) == (1, {"OPS-WATCH-003": "violated"})
+    assert f"0 of {replicas} are Ready in {LOST} at the end" in json.dumps(report)
 
     report, unmet = results(tmp_path)
     assert (process.returncode, unmet) == (0, {})

@@ -1,7 +1,7 @@
 """A run stops if the database degrades, and only then. Runs on the model of CockroachDB."""
 
-import re
 import threading
+import time
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
@@ -9,18 +9,21 @@ from unittest.mock import Mock
 
 import pytest
 
+from meshproof.analysis.service.measure import Samples
 from meshproof.fixtures import environment
 from meshproof.gathering import stop_condition
-from meshproof.gathering.stop_condition import DatabaseWatch, HealthSampler, wait_for_degradation
+from meshproof.gathering.stop_condition import DatabaseWatch, Poll, ServiceSampler, wait_for_degradation
 from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import PodSample, PodState
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet, OutageMode
 from meshproof.model.plan import Canary
 from meshproof.probes.database.interface import SessionError
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.outages.guard import interrupt_on_termination
+from meshproof.scenarios.survival import runner
 from meshproof.storage.facts import GATHERING, OUTAGE_PREFIX
 from meshproof.storage.safety import stop_reason
-from tests.unit.scenarios.survival.model import CENTRE, PLAN, WEST, modelled
+from tests.unit.scenarios.survival.model import CENTRE, PLAN, REGIONS, WEST, modelled
 
 WITH_CANARY = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
 
@@ -39,22 +42,46 @@ def lose_pods(context, _poll):
 
 def restart_in_turn(context, poll):
     context.database.unready = context.database.dead = {poll % 9 + 1}
+    context.database.restarts[poll % 9 + 1] += 1
     context.database.lost_at = 1.0  # the leases have moved
 
 
-def stall_briefly(context, poll):
-    context.database.stalled_until = 1e9 if poll % 4 < 2 else 0
+def stall_once(context, poll):
+    context.database.stalled_until = context.database.clock.now + 25 if poll == 2 else context.database.stalled_until
 
 
-def stall_mostly(context, poll):
-    context.database.stalled_until = 1e9 if poll % 3 else 0
+def time_out_in_one_poll_of_three(context, poll):
+    context.database.lost_at = 1.0
+    context.database.defects = set() if poll % 3 else {"shop.orders is locked"}
+
+
+def crash_in_turn(context, poll):
+    context.database.crashes[poll % 9 + 1] += 1
+
+
+def crash_once(context, _poll):
+    context.database.crashes[1] = 1
+
+
+def having(**attributes):
+    return lambda context, _poll: vars(context.database).update(attributes)
+
+
+def lose_console(context, poll):
+    stall(context, poll)
+    context.database.sample_readiness = lambda _region: [Mock(ready=None)]
+    context.database.sample_ranges = Mock(side_effect=SessionError("certificate verify failed"))
 
 
 def lose_access(context, poll):
     stall(context, poll)
-    context.database.sample_readiness = lambda _region: [Mock(ready=None)]
-    context.database.sample_ranges = Mock(side_effect=SessionError("the exec stream failed"))
+    context.monitor.responds = lambda: False
     context.monitor.pods = Mock(side_effect=ProbeError("connection refused"))
+
+
+def starve_the_runner(context, _poll):
+    context.database.extra_latency = 2
+    context.monitor.responds = lambda: context.database.clock.sleep(2) or True
 
 
 def inject_outage(context, poll):
@@ -69,53 +96,96 @@ def run(tmp_path):
 
 @pytest.fixture
 def watch(run, monkeypatch):
-    """Poll twelve times, with `event` before each poll from number `start` on. Return the reason to stop."""
+    """Call `event` from step `start` on; return the reason to stop. Probe pods start between steps 0 and 1."""
 
-    def poll(event, start):
-        polls = iter(range(13))
-        with modelled(run.facts, plan=WITH_CANARY) as context:
-            clock = context.database.clock
-            monkeypatch.setattr(stop_condition, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    def poll(event, start, plan=PLAN, steps=20):
+        numbers = iter(range(steps + 1))
+        with modelled(run.facts, plan=plan) as context:
+            monitor = context.monitor
+            monitor.responds = lambda: True
+            monkeypatch.setattr(stop_condition, "time", runner.time)
+            monkeypatch.setattr(stop_condition, "threading", runner.threading)
 
             def wait(seconds):
-                clock.sleep(seconds)
-                if (number := next(polls)) >= start:
+                context.database.clock.sleep(seconds)
+                if (number := next(numbers)) >= start:
                     event(context, number)
-                return number == 12
-
-            def list_pods():
-                return context.monitor.pods()
+                return number == steps
 
             wait(0)
-            sampler = HealthSampler(WITH_CANARY, context.database, list_pods)
-            return wait_for_degradation(WITH_CANARY, run, sampler.sample, SimpleNamespace(wait=wait))
+            first_pods = monitor.sample_pods(REGIONS)
+            wait(5)
+            sampler = ServiceSampler(plan, context.database, monitor.sample_pods, lambda _: monitor.responds())
+            return wait_for_degradation(plan, run, first_pods, sampler.poll, SimpleNamespace(wait=wait))
 
     return poll
 
 
 @pytest.mark.parametrize(
     ("event", "reason"),
-    [(stall, "the canary orders failed"), (lose_quorum, "ranges were unavailable"), (lose_pods, "were not Ready")],
+    [
+        (stall, "(built-in) in us-"),
+        (lose_console, "unavailable (errors: "),
+        (lose_quorum, "unavailable"),
+        (lose_pods, "not Ready"),
+        (having(cut_clients={CENTRE, WEST}), f"in {CENTRE}: unavailable"),
+        (having(cut_clients={WEST}), f"in {WEST}: unavailable"),
+        (having(extra_latency=1.8), "a latency of 18"),
+        (having(gauges={"live_nodes": 7}), "not live (up to 2)"),
+        (having(gauges={"unavailable": 1}), "unavailable ranges"),
+        (having(gauges={"ranges": 1000, "leaders": 400}), "without a leader (up to 5400)"),
+        (having(gauges={"tripped": 600}), "tripped breakers"),
+        (having(gauges={"slow_raft": 1}), "stuck in Raft"),
+    ],
 )
 def test_only_a_new_symptom_stops_the_run(watch, event, reason):
     assert reason in watch(event, start=2)
     assert watch(event, start=0) == ""
 
 
-@pytest.mark.parametrize("event", [restart_in_turn, stall_briefly, lose_access, inject_outage])
+@pytest.mark.parametrize(
+    ("event", "start", "reason"),
+    [
+        (having(unready={7, 8, 9}), 1, "not Ready (up to 3)"),
+        (crash_in_turn, 1, "2 unplanned restarts"),
+        (time_out_in_one_poll_of_three, 2, "canary orders"),
+    ],
+)
+def test_early_and_intermittent_symptoms_stop_the_run(watch, event, start, reason):
+    assert reason in watch(event, start, WITH_CANARY)
+
+
+@pytest.mark.parametrize(
+    "event",
+    [restart_in_turn, stall_once, crash_once, having(extra_latency=0.3), lose_access, starve_the_runner, inject_outage],
+)
 def test_run_goes_on(watch, event):
-    assert watch(event, start=2) == ""
+    assert watch(event, start=2, plan=WITH_CANARY) == ""
 
 
-def test_a_canary_that_answers_at_times_stops_the_run(watch):
-    assert re.fullmatch(r"the canary orders failed for \d+ s of \d+ s", watch(stall_mostly, start=2))
+def test_a_failure_from_before_the_run_may_still_spread(watch):
+    def spread(context, poll):
+        context.database.cut_clients = set(REGIONS[: poll + 1])
+
+    assert watch(spread, start=0) == ""
+
+
+def test_rare_errors_do_not_add_up_over_hours(watch):
+    def fail_rarely(context, poll):
+        context.database.cut_clients = set() if poll % 35 else {WEST}
+
+    assert watch(fail_rarely, start=2, steps=150) == ""
+
+
+def pods(at, *, ready):
+    return PodSample(at, WEST, tuple(PodState(name, name, ready, 0) for name in "abc"))
 
 
 @pytest.mark.parametrize("disruptive", [True, False])
 def test_no_fault_is_injected_once_the_watch_has_failed(run, monkeypatch, disruptive):
     monkeypatch.setattr(stop_condition, "Tunnels", Mock(side_effect=OSError("too many open files")))
     capabilities = frozenset(Capability) - (set() if disruptive else {Capability.DISRUPTION})
-    DatabaseWatch(run).start(Fleet(PLAN, "model", (), capabilities), Mock())
+    DatabaseWatch(run).start(Fleet(PLAN, "model", (), capabilities), Mock(), ())
     for thread in threading.enumerate():
         if thread.name == "stop-condition":
             thread.join()
@@ -126,20 +196,25 @@ def test_trip_interrupts_the_run_and_forbids_faults(run, monkeypatch):
     monkeypatch.setattr(environment, "_FAILURE_POLL_S", 0.01)
     monkeypatch.setattr(stop_condition, "POLL_INTERVAL", timedelta(0))
     monkeypatch.setattr(stop_condition, "MIN_DURATION", timedelta(0))
-    monkeypatch.setattr(stop_condition, "_list_pods", Mock(side_effect=[[Mock(ready=True)] * 9, []]))
+    monkeypatch.setattr(stop_condition, "sample_pods", lambda *_: [pods(time.monotonic(), ready=False)])
+    monkeypatch.setattr(stop_condition.Tunnels, "responds", lambda *_: False)
     database = replace(PLAN.database, engine="postgresql")
-    plan = replace(PLAN, database=database, budgets=SimpleNamespace(rto=timedelta(0)))
+    plan = replace(PLAN, database=database, budgets=SimpleNamespace(rto=timedelta(0), rtt=timedelta(0)))
     fleet = Fleet(plan, "model", (), frozenset(Capability), database=DatabaseAccess("root", "ca.crt"))
     watch = DatabaseWatch(run)
-    watch.start(fleet, lambda: ProbeSet("run", "meshproof", "", ()))
+    watch.start(
+        fleet,
+        lambda: ProbeSet("run", "meshproof", "", ()),
+        [replace(pods(0, ready=True), region=region) for region in REGIONS],
+    )
     interruptible = environment._interrupt_on_failure(Mock(failure=lambda: None), watch)
     with interrupt_on_termination(), pytest.raises(KeyboardInterrupt), interruptible:
         threading.Event().wait(30)
-    assert "several database pods were not Ready" in stop_reason(run)
+    assert "pods that are not Ready" in stop_reason(run)
 
 
 def test_a_poll_without_an_answer_neither_trips_nor_resets():
-    condition = stop_condition.StopCondition(PLAN)
-    polls = [False, True, None, True, None, True]
-    reasons = [condition.evaluate({"down": present}, now=10 * number) for number, present in enumerate(polls)]
-    assert reasons == ["", "", "", "", "", "down for 40 s"]
+    condition = stop_condition.StopCondition(PLAN, [replace(pods(0, ready=True), region=x) for x in REGIONS])
+    polls = {at: [] if at in (20, 40) else [pods(at, ready=False)] for at in range(10, 60, 10)}
+    reasons = [condition.evaluate(Poll(Samples(pods=each)), now=at) for at, each in polls.items()]
+    assert [reason.partition(" for ")[2] for reason in reasons] == ["", "", "", "", "40.0 s in total"]

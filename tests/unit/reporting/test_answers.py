@@ -6,9 +6,10 @@ from datetime import date
 
 import pytest
 
+from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands.doctor import predict_answers
 from meshproof.model.catalogue import Level, load_catalogue
-from meshproof.model.plan import AllowedFlow, GateScope
+from meshproof.model.plan import AllowedFlow, Canary, GateScope
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
 from meshproof.reporting.allure.results import render_results
@@ -42,8 +43,13 @@ def answer(name, *changed, plan=PLAN):
     return next(each for each in answer_questions(results(*changed), plan) if each.question == name)
 
 
+def test_survival_without_a_canary_says_what_was_not_measured():
+    assert answer("survival").step == NO_CANARY
+
+
 def test_yes_has_the_figure_of_the_first_essential_requirement_and_no_step():
-    found = [(each.answer, each.figure, each.step, each.unmet) for each in answer_questions(results(), PLAN)]
+    plan = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
+    found = [(each.answer, each.figure, each.step, each.unmet) for each in answer_questions(results(), plan)]
     assert found == [(Answer.YES, each.essential[0], "", ()) for each in QUESTIONS.values()]
 
 

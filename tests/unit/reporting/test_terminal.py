@@ -48,7 +48,7 @@ def test_the_answers_come_first(tmp_path):
         "Pod reachability       yes  fine",
         "MTU and encapsulation  yes  fine",
         "Cross-cluster DNS      no   NXDOMAIN; fix NET-DNS-006",
-        "Quorum and survival    yes  fine",
+        "Quorum and survival    yes  fine; your tables are not measured without database.canaries",
         "Only 26257/8080        yes  fine",
         "",
     ]

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 
+from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.analysis.survival.availability import downtime_rows, format_errors
 from meshproof.analysis.survival.outages import check_durability
 from meshproof.model.facts import Gap
@@ -283,8 +284,9 @@ def test_hitless_modes_use_stall_budget():
 def test_regions_that_were_not_lost_are_named():
     assert test_failover_after_pod_loss(PLAN, IN_TURN[:2]).warnings == (
         f"the loss of {C} was not tested: it needs --outages all",
+        NO_CANARY,
     )
-    assert not test_failover_after_pod_loss(PLAN, IN_TURN).warnings
+    assert test_failover_after_pod_loss(PLAN, IN_TURN).warnings == (NO_CANARY,)
 
 
 def test_read_downtime_alone_violates():

@@ -11,8 +11,8 @@ It replaces the adapter's sessions and status; the choice of hosts is the adapte
 
 from __future__ import annotations
 
-from collections import defaultdict
-from contextlib import contextmanager
+from collections import Counter, defaultdict
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import replace
 from datetime import timedelta
@@ -27,6 +27,7 @@ from meshproof.model.facts import (
     DnsSample,
     PathSample,
     Placement,
+    PodSample,
     PodTermination,
     RangeSample,
     ReadinessSample,
@@ -74,7 +75,11 @@ def round_trip(a, b):
 
 
 class Model(CockroachDB):
-    """The cluster and its adapter. `defects` selects incorrect behaviours; `voters` has each range's nodes."""
+    """The cluster and its adapter. `defects` selects incorrect behaviours; `voters` has each range's nodes.
+
+    `restarts` counts the replacements of each pod, and `crashes` the restarts of its container. `gauges` overrides
+    fields of every RangeSample.
+    """
 
     limits = EngineTimings(failover=timedelta(seconds=30), settle=timedelta(seconds=40))
 
@@ -86,6 +91,8 @@ class Model(CockroachDB):
         self.dead, self.isolated, self.unpowered = set(), set(), set()
         self.unready = set()
         self.restarts = dict.fromkeys(NODES, 0)
+        self.crashes = dict.fromkeys(NODES, 0)
+        self.extra_latency, self.cut_clients, self.gauges = 0.0, set(), {}
         self.lost_at = self.healed_at = None
         self.failovers, self.stalled_until = 0, 0.0
         self.tables, self.snapshot = {}, {}
@@ -143,7 +150,7 @@ class Model(CockroachDB):
         stalled = self.clock.now < self.stalled_until or any(
             f"stall after {seconds} s" in self.defects and self.lost_for(seconds) for seconds in (6, 40)
         )
-        blocked = f"{owner} blocks" in self.defects and self.lost_for(0)
+        blocked = {f"{owner} blocks", f"{owner} is locked"} & set(self.defects) and self.lost_for(0)
         return self.has_quorum(node) and self.has_quorum(node, owner) and not (lease_moves or stalled or blocked)
 
     def wait(self, condition, within):
@@ -167,7 +174,7 @@ class Model(CockroachDB):
             nodes = [node for node in nodes[int(labels[0][-1]) :][:1] if node not in self.dead]
         no_probe = region == WEST and self.healed_within(1e9 if "no probe" in self.defects else 0)
         no_probe |= region == WEST and "late probe" in self.defects and self.healed_within(70)
-        if region in self.unpowered or no_probe or not nodes:
+        if region in self.unpowered | self.cut_clients or no_probe or not nodes:
             raise SessionError(f"{host}: connection refused")
         node = nodes[next(self._turns) % len(nodes)]
         logins_block = "logins block" in self.defects and self.lost_for(0)
@@ -218,13 +225,19 @@ class Model(CockroachDB):
 
     def sample_ranges(self, region):
         """Like CockroachDB, count each range on one node: the first live voter on this side of any partition."""
-        counts = {node: 0 for node, at in NODES.items() if at == region and node not in self.dead}
+        counts = {node: Counter() for node, at in NODES.items() if at == region and node not in self.dead}
         for owner, voters in self.voters.items():
             first = next((node for node in voters if self.reaches(region, node)), None)
-            unpredicted = owner == "shop.orders" and "replicas moved" in self.defects and self.lost_for(0)
-            if first in counts and (unpredicted or not self.has_quorum(first, owner)):
-                counts[first] += 1
-        samples = [RangeSample(self.clock.now, region, str(node), number) for node, number in counts.items()]
+            if first in counts:
+                unpredicted = owner == "shop.orders" and "replicas moved" in self.defects and self.lost_for(0)
+                unavailable = unpredicted or not self.has_quorum(first, owner)
+                blocked = f"{owner} blocks" in self.defects and self.lost_for(0)
+                counts[first].update(ranges=1, unavailable=int(unavailable), leaders=int(not (unavailable or blocked)))
+        common = {"live_nodes": sum(self.reaches(region, node) for node in NODES)} | self.gauges
+        zeros = dict.fromkeys(("unavailable", "ranges", "leaders", "tripped", "slow_raft"), 0)
+        samples = [
+            RangeSample(self.clock.now, region, str(n), **{**zeros, **own, **common}) for n, own in counts.items()
+        ]
         stopped = "metrics stop" in self.defects and self.lost_for(6)
         return [] if stopped or "no metrics" in self.defects else samples
 
@@ -243,7 +256,7 @@ class Session:
         model, node = self._model, self._node
 
         def killed():
-            return model.restarts[node] != self._restarts
+            return model.restarts[node] != self._restarts or self._region in model.cut_clients
 
         if not model.wait(
             lambda: killed() or (model.reaches(self._region, node) and model.serves(node, owner)), within
@@ -257,7 +270,9 @@ class Session:
             raise DatabaseError(THROTTLED, "XXC02")
         if "throttled later" in model.defects and model.failovers and not model.lost_for(0):
             raise DatabaseError(THROTTLED, "XXC02")
-        model.clock.sleep(round_trip(self._region, self.node_region) + round_trip(self.node_region, EAST))
+        model.clock.sleep(
+            model.extra_latency + round_trip(self._region, self.node_region) + round_trip(self.node_region, EAST)
+        )
 
     def query(self, text, *, within):
         assert text.startswith("SET")
@@ -266,7 +281,7 @@ class Session:
         try:
             if "typo" in text:
                 raise DatabaseError("", "42P01")
-            self._reach("shop.orders", within)
+            self._reach("system" if "pg_catalog" in text else "shop.orders", within)
         except DatabaseError as error:
             return OperationResponse(OperationResult.FAILED, code=error.code, node=self.node, broken=not error.code)
         return OperationResponse(OperationResult.OK, node=self.node)
@@ -370,15 +385,21 @@ class ModelMonitor:
                 at,
                 at,
                 pod_name(n),
-                f"uid-{n}",
+                f"uid-{n}-{self._model.restarts[n]}",
                 f"node-{n}",
                 "Running",
-                n not in self._model.unready,
-                self._model.restarts[n],
+                n not in self._model.unready | self._model.dead,
+                self._model.crashes[n],
                 "image",
             )
             for n, at in NODES.items()
         )
+
+    def sample_pods(self, regions):
+        with suppress(ProbeError):
+            pods = self.pods()
+            return [PodSample.of(self._model.clock.now, x, pods) for x in regions if x not in self._model.unpowered]
+        return []
 
     def logs(self):
         tails = {f"{region}.cockroachdb-0": f"{region} waits for a leader\n" for region in REGIONS}
@@ -388,6 +409,7 @@ class ModelMonitor:
         model = self._model
         while not self._stopped.flag:
             now, cut = model.clock.now, model.isolated | model.unpowered
+            samples.pods.extend(self.sample_pods(REGIONS))
             for region in REGIONS:
                 samples.readiness.extend(model.sample_readiness(region))
                 samples.ranges.extend(model.sample_ranges(region))

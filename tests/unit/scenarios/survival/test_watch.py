@@ -2,12 +2,15 @@
 
 import json
 import signal
+from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
+from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands import watch as command
 from meshproof.cli.main import main
 from meshproof.model.fleet import Capability, Fleet, OutageMode
@@ -159,6 +162,53 @@ def test_unavailable_ranges_are_downtime_without_a_canary(world, until, unmet):
     world.model.voters["shop.orders"] = (1, 4)
     world.lose(OutageMode.POD_EACH, until=until)
     assert world.watch() == unmet
+
+
+def test_a_region_whose_pods_never_return_is_worse_than_the_start(world):
+    world.lose(OutageMode.PODS, until=None)
+    assert world.watch(20) == {SQL: "violated"}
+    assert f"0 of 3 are Ready in {EAST} at the end" in world.verdicts[SQL].observed
+    assert "0 of 3 database pods Ready" in world.states[-1][EAST]
+
+
+@pytest.mark.parametrize(
+    ("change", "outcome", "text"),
+    [
+        ({"extra_latency": 1.8}, "violated", "a latency of 18"),
+        ({"extra_latency": 0.3}, None, "median latency 3"),
+        ({"unready": {5}}, "violated", f"2 of 3 are Ready in {CENTRE}"),
+        ({"gauges": {"live_nodes": 8}}, "violated", "8 of 9 nodes are live"),
+        ({"crashes": Counter([4])}, "violated", f"1 unplanned restart ({CENTRE}/cockroachdb-0)"),
+        ({"lost_at": 1.0, "defects": {"shop.orders blocks"}}, "violated", "without a leader"),
+        ({"gauges": {"tripped": None}}, "inconclusive", "not read"),
+        ({"failovers": 1, "defects": {"API stays down"}}, "inconclusive", "not read"),
+    ],
+)
+def test_lasting_damage(world, change, outcome, text):
+    world.at(20, lambda: vars(world.model).update(change))
+    assert world.watch(35).get(SQL) == outcome
+    assert text in world.verdicts[SQL].observed
+    assert NO_CANARY in world.verdicts[SQL].warnings
+
+
+@pytest.mark.parametrize(("down", "period", "times"), [(10, 30, 3), (4, 16, 7)])
+def test_downtime_adds_up_across_windows(world, monkeypatch, down, period, times):
+    monkeypatch.setattr(watcher, "WINDOW_S", 20.0)
+    for start in range(20, 20 + period * times, period):
+        world.at(start, lambda: world.model.cut_clients.update(REGIONS))
+        world.at(start + down, world.model.cut_clients.clear)
+    assert world.watch(period * times) == {SQL: "violated"}
+
+
+def test_a_rolling_restart_passes(world):
+    def replace_pod(node):
+        world.model.dead, world.model.lost_at = {node}, 1.0  # a drain has moved the leases
+        world.model.restarts[node] += 1
+
+    for node in range(1, 10):
+        world.at(8 + 12 * node, partial(replace_pod, node))
+    world.at(135, lambda: world.model.dead.clear())
+    assert world.watch(105) == {}, world.verdicts[SQL]
 
 
 def test_a_long_watch_keeps_little_and_forgets_nothing(world, monkeypatch):

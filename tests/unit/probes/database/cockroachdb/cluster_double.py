@@ -239,6 +239,9 @@ class ClusterDouble:
             rows.append((name, "root", primary, *secondary, list(regions), goal))
         return Table(columns, rows)
 
+    def _count_databases(self, region, client, text):
+        return Table([("count", INT8)], [(len(self.databases),)])
+
     def _zones(self, region, client, text):
         constraints = ", ".join(f"+region={each}: 1" for each in REGIONS)
         statement = f"ALTER DATABASE shop CONFIGURE ZONE USING num_replicas = 5, constraints = '{{{constraints}}}'"
@@ -463,6 +466,7 @@ _STATEMENTS = (
     (r"SHOW node_id", ClusterDouble._node_id),
     (r"SHOW REGIONS FROM CLUSTER", ClusterDouble._regions),
     (r"SHOW DATABASES", ClusterDouble._databases),
+    (r"SELECT count\(\*\) FROM pg_catalog.pg_database", ClusterDouble._count_databases),
     (r"SHOW ALL ZONE CONFIGURATIONS", ClusterDouble._zones),
     (r"SELECT crdb_internal.cluster_id\(\)", ClusterDouble._cluster_id),
     (r"SELECT .* FROM crdb_internal.gossip_nodes", ClusterDouble._gossip),

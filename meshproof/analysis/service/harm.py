@@ -3,17 +3,19 @@
 The predicted loss of a quorum is no harm, and neither is an interval that the runner could not observe.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
+from meshproof.analysis.service.outages import check_after_healing, check_during_fault
 from meshproof.analysis.survival.availability import excused_time, measure_regions, unobserved_time
-from meshproof.analysis.survival.impact import SYSTEM, check_canaries_after_healing, check_user_data
+from meshproof.analysis.survival.impact import SYSTEM, check_user_data
 from meshproof.analysis.survival.outages import history_findings, surviving_regions
 from meshproof.model.facts.operation import OperationType
 from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding
 
 
 def describe_harm(plan: Plan, outage: Outage, earlier: Sequence[Outage]) -> str:
@@ -25,6 +27,8 @@ def describe_harm(plan: Plan, outage: Outage, earlier: Sequence[Outage]) -> str:
         return f"the outage {outage.name} exceeded the RTO of {plan.budgets.rto.total_seconds():g} s"
     if _exceeds_rejoin(plan, outage):
         return f"the outage {outage.name} exceeded the rejoin budget of {plan.budgets.rejoin.total_seconds():g} s"
+    if finding := next(_degradations(plan, outage), None):
+        return f"the service degraded in the outage {finding.subject}: {finding.observed}"
     return ""
 
 
@@ -46,8 +50,6 @@ def _exceeds_rto(plan: Plan, outage: Outage) -> bool:
         return False
     if check_user_data(plan, [outage]).violations:
         return True
-    if outage.at(Milestone.RECOVERED) is not None and check_canaries_after_healing(plan, outage).violations:
-        return True
     if not _workload_keeps_quorum(outage):
         return False
     healing, ended = outage.times(Milestone.HEALING, Milestone.ENDED)
@@ -55,6 +57,17 @@ def _exceeds_rto(plan: Plan, outage: Outage) -> bool:
         each.exceeds(rto, outage) or each.rejoin_downtime - excused_time(outage, each.region, healing, ended) > rto
         for each in measure_regions(outage, survivors)
     )
+
+
+def _degradations(plan: Plan, outage: Outage) -> Iterator[Finding]:
+    if outage.at(Milestone.EFFECTIVE) is None:
+        return
+    if 2 * len(outage.regions) < len(plan.regions):
+        if not _workload_keeps_quorum(outage):
+            outage = replace(outage, operations=())
+        yield from check_during_fault(plan, outage).violations
+    if outage.at(Milestone.RECOVERED) is not None:
+        yield from check_after_healing(plan, outage).violations
 
 
 def _workload_keeps_quorum(outage: Outage) -> bool:

@@ -1,0 +1,106 @@
+"""Measure what SQL clients experience: downtime, latency and throughput."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import dropwhile, takewhile
+from statistics import median
+
+from meshproof.analysis.service.indicator import Indicator, Kind, Window
+from meshproof.analysis.survival.availability import JITTER_S, format_errors, is_error, refusal_of
+from meshproof.analysis.survival.impact import spared_canaries
+from meshproof.analysis.survival.interruptions import Interval, is_within, join_interruptions
+from meshproof.model.facts.operation import READS, Operation
+from meshproof.model.formatting import grouped
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import RegionRef
+
+MIN_EXTRA_LATENCY_S = 1.0
+"""A busy runner can add this much to a statement."""
+
+
+def measure_clients(
+    plan: Plan, baseline: Iterable[Operation], operations: Iterable[Operation], window: Window
+) -> Iterator[Indicator]:
+    """Yield the availability and the latency of the reads and the writes of each table and canary, in each region."""
+    usual = _by_client(op for op in baseline if not is_error(op))
+    for client, own in _by_client(operations).items():
+        counted = list(dropwhile(is_error, own)) if window.only_new and client not in usual else own
+        if counted:
+            yield from _measure_client(plan, usual.get(client, counted[:1]), counted, window)
+
+
+def _by_client(operations: Iterable[Operation]) -> dict[tuple[str, str, bool], list[Operation]]:
+    ordered = sorted(operations, key=lambda op: op.invoked)
+    return dict(grouped(((op.region, op.data, op.op_type in READS), op) for op in ordered))
+
+
+def _measure_client(
+    plan: Plan, baseline: Sequence[Operation], operations: Sequence[Operation], window: Window
+) -> Iterator[Indicator]:
+    first = operations[0]
+    subject = f"{'reads' if first.op_type in READS else 'writes'} of {first.data} in " + RegionRef(first.region)
+    usual = median(map(_latency, baseline))
+    # After a failover, both the leaseholder and its quorum may be a round trip farther away.
+    limit = 2 * usual + max(MIN_EXTRA_LATENCY_S, 2 * plan.budgets.rtt.total_seconds())
+    expected = _expected_downtime(plan, first, window)
+    held = [
+        (op, (op.invoked, end))
+        for op, end in zip(operations, [*(op.invoked for op in operations[1:]), window.until], strict=True)
+        if end > window.since and op.invoked < window.until and not is_within(op.invoked, expected)
+    ]  # the result of an operation stands until the next one starts
+
+    def is_down(op: Operation) -> bool:
+        return is_error(op) or _latency(op) > limit + JITTER_S
+
+    def is_slow(op: Operation) -> bool:
+        return not is_down(op) and _latency(op) > limit
+
+    def indicator(kind: Kind, symptom: str, shows: Callable[[Operation], bool]) -> Indicator:
+        seen = [interval for op, interval in held if shows(op)]
+        proven = [interval for op, interval in held if shows(op) and not refusal_of(op)]
+        if kind is Kind.AVAILABILITY:
+            proven += [(each.since, each.until) for each in join_interruptions(proven)]
+        seconds = window.seconds(proven, [*expected, *window.unobserved.get(first.region, ())])
+        doubtful = window.seconds([*seen, *proven], expected) - seconds
+        streak = len(list(takewhile(shows, (op for op, _ in reversed(held)))))
+        return Indicator(kind, subject, symptom, seconds, doubtful, 0 if is_within(window.until, expected) else streak)
+
+    errors = [op for op, _ in held if is_error(op)]
+    down = indicator(Kind.AVAILABILITY, f"unavailable (errors: {format_errors(errors)})", is_down)
+    yield replace(down, unknown=next(filter(None, map(refusal_of, errors)), ""))
+    slow = median([_latency(op) for op, _ in held if is_slow(op)] or [usual])
+    yield indicator(Kind.LATENCY, f"a latency of {slow * 1000:.0f} ms instead of {usual * 1000:.0f} ms", is_slow)
+
+
+def _expected_downtime(plan: Plan, operation: Operation, window: Window) -> list[Interval]:
+    loses_quorum = operation.is_canary and operation.key not in spared_canaries(plan, window.impact)
+    lost = (interval for region, interval in window.lost.items() if loses_quorum or region == operation.region)
+    return [*lost, *window.ignored.get(operation.region, ())]
+
+
+def _latency(operation: Operation) -> float:
+    return operation.completed - operation.invoked
+
+
+@dataclass(frozen=True)
+class Performance:
+    """The median latency (s) of successful operations, and their number per second.
+
+    The clients are sequential and paced, so throughput falls only through errors and latency, which have budgets.
+    """
+
+    latency: float = 0.0
+    throughput: float = 0.0
+
+    @classmethod
+    def of(cls, operations: Iterable[Operation], since: float, until: float) -> "Performance":
+        """Measure the operations that completed in an interval (s, monotonic)."""
+        latencies = [_latency(op) for op in operations if since < op.completed <= until and not is_error(op)]
+        return cls(median(latencies), len(latencies) / (until - since)) if latencies else cls()
+
+    def compare(self, baseline: "Performance") -> str:
+        """Return a text like "median latency 70 ms (before: 14 ms), 20.1 operations/s (before: 22.2)"."""
+        return (
+            f"median latency {self.latency * 1000:.0f} ms (before: {baseline.latency * 1000:.0f} ms), "
+            f"{self.throughput:.1f} operations/s (before: {baseline.throughput:.1f})"
+        )

@@ -1,0 +1,92 @@
+"""The window in which the service is measured, and the service level indicators that result."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum
+
+from meshproof.analysis.survival.interruptions import Interval, overlap
+from meshproof.model.facts import Impact
+from meshproof.model.formatting import pluralize
+
+
+@dataclass(frozen=True)
+class Window:
+    """The time to measure (s, monotonic), and what is known about it. Samples may begin earlier.
+
+    Attributes:
+        lost: by region, when it is expected to be down.
+        impact: the predicted loss of quorum, which applies while any region is lost.
+        ignored: by region, when its clients failed for a known reason of our own, such as a change of probe pod.
+        unobserved: by region, when its clients had no positive control.
+        only_new: a symptom counts only after it was seen absent.
+    """
+
+    since: float
+    until: float
+    lost: Mapping[str, Interval] = field(default_factory=dict)
+    impact: Impact = field(default_factory=Impact)
+    ignored: Mapping[str, Sequence[Interval]] = field(default_factory=dict)
+    unobserved: Mapping[str, Sequence[Interval]] = field(default_factory=dict)
+    only_new: bool = False
+
+    def seconds(self, intervals: Sequence[Interval], excused: Sequence[Interval] = ()) -> float:
+        """Return how much of the window the intervals cover and `excused` does not."""
+        whole = (self.since, self.until)
+        return max(0.0, overlap(whole, [*intervals, *excused]) - overlap(whole, excused)) if intervals else 0.0
+
+
+class Kind(Enum):
+    """What an indicator measures."""
+
+    AVAILABILITY = "availability"
+    LATENCY = "latency"
+    RANGES = "ranges"
+    REDUNDANCY = "redundancy"
+    CRASHES = "crashes"
+
+
+@dataclass(frozen=True)
+class Indicator:
+    """One symptom in a window.
+
+    Attributes:
+        symptom: the worst that was seen, such as "up to 3 ranges without a leader".
+        seconds: for how long it was present in total.
+        doubtful: further seconds in which it seemed present, but statements were refused or a control was missing.
+        streak: the number of consecutive observations at the end that show it.
+        unknown: what could not be observed, or "".
+        worse: how the last observation falls short of the baseline, or "". Only for REDUNDANCY.
+        crashes: the number of restarted containers. Only for CRASHES.
+    """
+
+    kind: Kind
+    subject: str
+    symptom: str
+    seconds: float = 0.0
+    doubtful: float = 0.0
+    streak: int = 0
+    unknown: str = ""
+    worse: str = ""
+    crashes: int = 0
+
+    def describe(self) -> str:
+        """Return the symptom and its extent."""
+        if self.kind is Kind.CRASHES:
+            return f"{pluralize(self.crashes, 'unplanned restart')} ({self.symptom})"
+        return f"{self.symptom} for {self.seconds + self.doubtful:.1f} s in total"
+
+
+def add_up(indicators: Iterable[Indicator]) -> list[Indicator]:
+    """Combine the indicators of consecutive windows, given in order."""
+    totals: dict[tuple[Kind, str], Indicator] = {}
+    for each in indicators:
+        earlier = totals.get((each.kind, each.subject), Indicator(each.kind, each.subject, each.symptom))
+        totals[each.kind, each.subject] = replace(
+            each,
+            symptom=max(each, earlier, key=lambda part: (part.seconds, part.crashes)).symptom,
+            seconds=earlier.seconds + each.seconds,
+            doubtful=earlier.doubtful + each.doubtful,
+            unknown=earlier.unknown or each.unknown,
+            crashes=earlier.crashes + each.crashes,
+        )
+    return list(totals.values())

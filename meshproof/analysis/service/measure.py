@@ -1,0 +1,91 @@
+"""Measure the service against a baseline, and compare the result with the RTO (docs/reference/service.md)."""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.clients import measure_clients
+from meshproof.analysis.service.indicator import Indicator, Kind, Window
+from meshproof.analysis.service.nodes import measure_pods, measure_ranges
+from meshproof.analysis.survival.interruptions import NEGLIGIBLE_S
+from meshproof.model.facts import COCKROACHDB, Outage, PodSample, RangeSample
+from meshproof.model.facts.operation import Operation
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding, Findings
+
+NO_CANARY = "your tables are not measured without database.canaries"
+
+_CONFIRMATIONS = {Kind.AVAILABILITY: 2, Kind.LATENCY: 3}
+"""The operations that show that a symptom persists. One may be a reconnection."""
+
+
+@dataclass(frozen=True)
+class Samples:
+    """Observations in any order. None marks what the engine, or an old recording, does not have."""
+
+    operations: Sequence[Operation] = ()
+    ranges: Sequence[RangeSample] | None = ()
+    pods: Sequence[PodSample] | None = ()
+
+    @classmethod
+    def of(cls, outage: Outage) -> "Samples":
+        """Return those of an outage, or of one window of a watch."""
+        ranges = outage.ranges if outage.engine == COCKROACHDB else None
+        return cls((*outage.operations, *outage.canaries), ranges, outage.pods)
+
+    def between(self, since: float, until: float) -> "Samples":
+        """Return those that were completed in an interval (s, monotonic)."""
+        return Samples(
+            [op for op in self.operations if since <= op.completed <= until],
+            self.ranges and [each for each in self.ranges if since <= each.at <= until],
+            self.pods and [each for each in self.pods if since <= each.at <= until],
+        )
+
+    def __add__(self, other: "Samples") -> "Samples":
+        """Return the observations of both."""
+        ranges = [*(self.ranges or ()), *(other.ranges or ())]
+        pods = [*(self.pods or ()), *(other.pods or ())]
+        return Samples([*self.operations, *other.operations], ranges, pods)
+
+
+def measure_service(plan: Plan, baseline: Samples, samples: Samples, window: Window) -> list[Indicator]:
+    """Return every indicator, whether or not its symptom was seen. `samples` may include the baseline."""
+    indicators = list(measure_clients(plan, baseline.operations, samples.operations, window))
+    if samples.pods is not None:
+        indicators += measure_pods(plan, baseline.pods or (), samples.pods, window)
+    if samples.ranges is not None:
+        indicators += measure_ranges(plan, baseline.ranges or (), samples.ranges, window)
+    return indicators
+
+
+def check_service(
+    plan: Plan, indicators: Iterable[Indicator], about: Callable[[str], str] = lambda subject: subject
+) -> Findings:
+    """Report crashes, and symptoms that add up to more than the RTO. One that is unobserved or persists is a gap."""
+    budget = plan.budgets.rto.total_seconds()
+    found = Findings()
+    for each in sorted(indicators, key=lambda each: each.seconds, reverse=True):
+        subject = about(each.subject)
+        expected = "no crash" if each.kind is Kind.CRASHES else f"degraded for at most {budget:g} s in total"
+        found.examined += 1
+        if each.crashes or each.seconds > budget:
+            found.violations.append(Finding(subject, expected, each.describe()))
+        elif each.unknown:
+            found.gaps.append(Finding(subject, expected, each.unknown))
+        elif each.seconds + each.doubtful > budget:
+            found.gaps.append(Finding(subject, expected, f"{each.describe()}, but its probe pod may have been down"))
+        elif each.streak >= _CONFIRMATIONS.get(each.kind, 1):
+            found.gaps.append(Finding(subject, expected, f"{each.describe()}, and still at the end"))
+        elif each.seconds > NEGLIGIBLE_S and each.kind is not Kind.AVAILABILITY:  # the verdicts state the downtime
+            found.warnings.append(f"{subject}: {each.describe()}")
+    return found
+
+
+def is_steady(indicators: Iterable[Indicator]) -> bool:
+    """Return whether the latest observations show no symptom."""
+    return not any(each.streak for each in indicators)
+
+
+def coverage_remarks(plan: Plan) -> list[str]:
+    """Return a remark if no query touches the user's data."""
+    return [] if database_of(plan).canaries else [NO_CANARY]

@@ -1,0 +1,194 @@
+"""Measure what the database's nodes and Kubernetes report: ranges, liveness, Ready pods and crashes."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import dropwhile, groupby, pairwise, takewhile
+from typing import Generic, TypeAlias, TypeVar
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.indicator import Indicator, Kind, Window
+from meshproof.model.facts import PodSample, RangeSample
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import Plan
+
+S = TypeVar("S", RangeSample, PodSample)
+
+Levels: TypeAlias = list[tuple[float, int | None]]
+"""(time, a count above what is expected) in order. None is unknown."""
+
+MAX_AGE_S = 30.0
+"""A sample stands for this long, and may lag by as much. Nodes refresh their gauges every 10 s."""
+
+LEADER_SKEW = 0.01
+"""Nodes refresh at different times, so the sum misses up to this share of leaders while they move."""
+
+RESTARTING = 1
+"""The nodes that are down in a rolling restart."""
+
+
+@dataclass(frozen=True)
+class _Snapshot(Generic[S]):
+    """The latest samples of each region at one time. `survivors` are the regions that are not expected to be down."""
+
+    at: float
+    samples: Mapping[str, Sequence[S]]
+    survivors: Sequence[str]
+
+    @property
+    def surviving(self) -> list[S]:
+        return [sample for region in self.survivors for sample in self.samples.get(region, ())]
+
+    @property
+    def is_complete(self) -> bool:
+        return all(region in self.samples for region in self.survivors)
+
+
+def _snapshots(plan: Plan, samples: Sequence[S], window: Window) -> Iterator[_Snapshot[S]]:
+    """Yield a snapshot for each poll. The samples of the baseline may be given twice."""
+    polls = grouped((sample.at, sample) for sample in dict.fromkeys(samples) if sample.at <= window.until)
+    latest: dict[str, list[S]] = {}
+    for at in sorted(polls):
+        latest = {region: each for region, each in latest.items() if at - each[0].at <= MAX_AGE_S}
+        latest |= grouped((sample.region, sample) for sample in polls[at])
+        yield _Snapshot(at, latest, [each.name for each in plan.regions if not _is_lost(window, each.name, at)])
+
+
+def _is_lost(window: Window, region: str, at: float) -> bool:
+    return region in window.lost and window.lost[region][0] <= at <= window.lost[region][1] + MAX_AGE_S
+
+
+def measure_ranges(
+    plan: Plan, baseline: Sequence[RangeSample], samples: Sequence[RangeSample], window: Window
+) -> Iterator[Indicator]:
+    """Yield an indicator for each of CockroachDB's signs of a range that does not serve, and one for node liveness."""
+    snapshots = list(_snapshots(plan, [*baseline, *samples], window))
+
+    def beyond_prediction(count: Callable[[_Snapshot[RangeSample]], int | None], *, of_ranges: bool) -> Levels:
+        levels: Levels = []
+        for snapshot in snapshots:
+            predicted = window.impact.ranges if len(snapshot.survivors) < len(plan.regions) else 0
+            # Any number of requests and replicas may wait for a range that was predicted to lose its quorum.
+            value = count(snapshot) if snapshot.survivors and (of_ranges or not predicted) else 0
+            levels.append((snapshot.at, value and max(0, value - predicted)))
+        return levels
+
+    for metric, what, count, of_ranges in (
+        ("ranges_unavailable", "unavailable ranges", partial(_sum, "unavailable"), True),
+        ("replicas_leaders", "ranges without a leader", _leaderless, True),
+        ("replica circuit breakers", "tripped breakers", partial(_sum, "tripped"), False),
+        ("requests_slow_raft", "requests stuck in Raft", partial(_sum, "slow_raft"), False),
+    ):
+        yield _indicator(Kind.RANGES, metric, what, beyond_prediction(count, of_ranges=of_ranges), window)
+    yield _measure_liveness(plan, snapshots, window)
+
+
+def _by_node(samples: Sequence[RangeSample]) -> list[RangeSample]:
+    """Over SQL, several regions report the same node."""
+    return list({sample.node: sample for sample in sorted(samples, key=lambda sample: sample.at)}.values())
+
+
+def _live_nodes(samples: Sequence[RangeSample]) -> int | None:
+    return max((each.live_nodes for each in _by_node(samples) if each.live_nodes is not None), default=None)
+
+
+def _majority(snapshot: _Snapshot[RangeSample]) -> list[RangeSample]:
+    """Return the nodes that are live for the survivors, or none if one is missing. A lost region may be rejoining."""
+    live = _live_nodes(snapshot.surviving)
+    if live is None:
+        return _by_node(snapshot.surviving) if snapshot.is_complete else []
+    everyone = _by_node([sample for samples in snapshot.samples.values() for sample in samples])
+    nodes = [each for each in everyone if each.live_nodes is None or 2 * each.live_nodes > live]
+    return nodes if len(nodes) >= live else []
+
+
+def _sum(gauge: str, snapshot: _Snapshot[RangeSample]) -> int | None:
+    """One node suffices to show a symptom. Its absence needs all of them."""
+    values = [getattr(sample, gauge) for sample in _by_node(snapshot.surviving)]
+    total: int = sum(filter(None, values))
+    return total if total or (None not in values and _majority(snapshot)) else None
+
+
+def _leaderless(snapshot: _Snapshot[RangeSample]) -> int | None:
+    """An idle range with an epoch-based lease is quiescent, and may elect a leader only when it gets a request."""
+    nodes = _majority(snapshot)
+    if not nodes or any(each.ranges is None or each.leaders is None for each in nodes):
+        return None
+    ranges = sum(each.ranges or 0 for each in nodes)
+    missing = ranges - sum((each.leaders or 0) + (each.quiescent or 0) for each in nodes)
+    return missing if missing > LEADER_SKEW * ranges else 0
+
+
+def _measure_liveness(plan: Plan, snapshots: Sequence[_Snapshot[RangeSample]], window: Window) -> Indicator:
+    levels: Levels = []
+    most = 0
+    for snapshot in snapshots:
+        live = _live_nodes(snapshot.surviving) if snapshot.survivors else 0
+        most = max(most, live or 0)
+        due = min(most, sum(map(database_of(plan).replicas_in, snapshot.survivors)))
+        levels.append((snapshot.at, None if live is None else max(0, due - live)))
+    indicator = _indicator(Kind.REDUNDANCY, "node liveness", "nodes that are not live", levels, window)
+    return replace(indicator, worse=f"{live} of {due} nodes are live") if levels and levels[-1][1] else indicator
+
+
+def measure_pods(
+    plan: Plan, baseline: Sequence[PodSample], samples: Sequence[PodSample], window: Window
+) -> Iterator[Indicator]:
+    """Yield the loss of pods that are planned and have been Ready, and the crashes."""
+    levels: Levels = []
+    due: Counter[str] = Counter()
+    short: list[PodSample] = []
+    for snapshot in _snapshots(plan, [*baseline, *samples], window):
+        due |= Counter({x.region: min(x.ready, database_of(plan).replicas_in(x.region)) for x in snapshot.surviving})
+        short = [each for each in snapshot.surviving if each.ready < due[each.region]]
+        missing = sum(due[each.region] - each.ready for each in short)
+        levels.append((snapshot.at, missing if missing or snapshot.is_complete else None))
+    worse = format_list(f"{each.ready} of {due[each.region]} are Ready in {each.region}" for each in short)
+    yield replace(_indicator(Kind.REDUNDANCY, "database pods", "pods that are not Ready", levels, window), worse=worse)
+    crashed = _count_crashes(baseline, samples, window)
+    yield Indicator(Kind.CRASHES, "database containers", format_list(crashed), crashes=crashed.total())
+
+
+def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], window: Window) -> Counter[str]:
+    """Count the restarts of containers by pod. A rollout or an eviction replaces the pod instead."""
+    unready = {pod.uid for sample in baseline for pod in sample.pods if window.only_new and not pod.ready}
+    crashed: Counter[str] = Counter()
+    for region, own in grouped((x.region, x) for x in sorted({*baseline, *samples}, key=lambda x: x.at)).items():
+        for earlier, later in pairwise(own):
+            expected = _is_lost(window, region, earlier.at) or _is_lost(window, region, later.at)
+            if window.since < later.at <= window.until and not expected:
+                known = {pod.uid: pod.restarts for pod in earlier.pods}
+                counted = (pod for pod in later.pods if pod.uid not in unready)
+                crashed += Counter({f"{region}/{pod.name}": pod.restarts - known.get(pod.uid, 0) for pod in counted})
+    return crashed
+
+
+def _indicator(kind: Kind, subject: str, what: str, levels: Levels, window: Window) -> Indicator:
+    """A symptom lasts from the first to the last of consecutive polls that show it, so one poll counts for nothing."""
+    allowed = RESTARTING if kind is Kind.REDUNDANCY else 0
+
+    def is_bad(point: tuple[float, int]) -> bool:
+        return point[1] > allowed
+
+    known = [(at, level) for at, level in levels if level is not None]
+    counted = list(dropwhile(is_bad, known)) if window.only_new else known
+    runs = [list(points) for bad, points in groupby(counted, key=is_bad) if bad]
+    most = max((level for at, level in counted if at >= window.since), default=0)
+    return Indicator(
+        kind,
+        subject,
+        symptom=f"{what} (up to {most})",
+        seconds=window.seconds([(run[0][0], run[-1][0]) for run in runs]),
+        streak=len(list(takewhile(is_bad, reversed(counted)))),
+        unknown=_describe_unread([at for at, _ in known], window),
+    )
+
+
+def _describe_unread(times: Sequence[float], window: Window) -> str:
+    within = [window.since, *(at for at in times if at > window.since), window.until]
+    longest = max(later - at for at, later in pairwise(within))
+    # In the middle, allow for a sample to expire, and for the liveness of a lost node to catch up with that.
+    if not times or window.until - times[-1] > MAX_AGE_S or longest > 2 * MAX_AGE_S:
+        return f"not read in all regions for {longest:.0f} s"
+    return ""

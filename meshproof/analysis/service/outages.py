@@ -1,0 +1,43 @@
+"""Apply the measure of the service to the two phases of an outage: the fault, and the recovery."""
+
+from dataclasses import replace
+
+from meshproof.analysis.service.clients import Performance
+from meshproof.analysis.service.indicator import Indicator, Window
+from meshproof.analysis.service.measure import Samples, check_service, measure_service
+from meshproof.analysis.survival.availability import unobserved_windows
+from meshproof.model.facts import Impact, Milestone, Outage
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Findings
+
+
+def check_during_fault(plan: Plan, outage: Outage) -> Findings:
+    """Check the surviving regions, from the injection until healing starts."""
+    since, until = outage.times(Milestone.INJECTING, Milestone.HEALING)
+    window = Window(since, until, lost=dict.fromkeys(outage.regions, (since, until)))
+    return check_service(plan, _measure(plan, outage, window), outage.about)
+
+
+def check_after_healing(plan: Plan, outage: Outage) -> Findings:
+    """Check a surviving majority during the rejoin, and all regions after it. Requires a recovered outage."""
+    injected, recovered = outage.times(Milestone.INJECTING, Milestone.RECOVERED)
+    since, until = outage.times(Milestone.HEALING, Milestone.ENDED)
+    down = outage.regions if 2 * len(outage.regions) < len(plan.regions) else [each.name for each in plan.regions]
+    # In a restored region, it may be the client's own probe pod that has not returned.
+    unobserved = {region: [(since, until)] for region in outage.regions}
+    window = Window(since, until, lost=dict.fromkeys(down, (injected, recovered)), unobserved=unobserved)
+    return check_service(plan, _measure(plan, outage, window), lambda subject: outage.about(subject + " after healing"))
+
+
+def _measure(plan: Plan, outage: Outage, window: Window) -> list[Indicator]:
+    samples = Samples.of(outage)
+    silent = {region.name: unobserved_windows(outage, region.name) for region in plan.regions}
+    window = replace(window, impact=outage.impact or Impact(), unobserved={**silent, **window.unobserved})
+    return measure_service(plan, samples.between(outage.origin, *outage.times(Milestone.INJECTING)), samples, window)
+
+
+def describe_performance(outage: Outage) -> str:
+    """Compare the surviving regions' latency and throughput during the fault with those before it."""
+    steady, injected, healing = outage.times(Milestone.STEADY, Milestone.INJECTING, Milestone.HEALING)
+    operations = [op for op in outage.operations if op.region not in outage.regions]
+    return Performance.of(operations, injected, healing).compare(Performance.of(operations, steady, injected))

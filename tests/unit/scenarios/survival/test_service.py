@@ -1,0 +1,79 @@
+"""The measure of service decides an outage's verdicts and its early rollback. Runs on the model of CockroachDB."""
+
+from collections import Counter
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from meshproof.analysis.service.harm import describe_harm
+from meshproof.analysis.service.measure import NO_CANARY
+from meshproof.model.facts import Milestone
+from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import OutageSettings
+from meshproof.model.verdict import Outcome
+from meshproof.scenarios.survival.experiments import Experiment
+from meshproof.suites.survival import test_failover
+from tests.unit.scenarios.survival import model
+
+HOLD_S = 36
+PLAN = replace(model.PLAN, outages=OutageSettings(hold=timedelta(seconds=HOLD_S)))
+DAMAGE = [
+    ({"extra_latency": 1.8}, "a latency of 18"),
+    ({"gauges": {"ranges": 1000, "leaders": 400}}, "without a leader"),
+    ({"gauges": {"tripped": 600}}, "tripped breakers"),
+    ({"gauges": {"slow_raft": 1}}, "stuck in Raft"),
+    ({"gauges": {"live_nodes": 4}}, "not live"),
+    ({"unready": {1, 4}}, "not Ready"),
+    ({"crashes": Counter([4])}, "1 unplanned restart"),
+]
+
+
+def record(folder, step, change, plan=PLAN):
+    """Kill the pods of a region, and change the model's attributes when its method `step` is called."""
+    with model.modelled(folder, plan=plan) as context:
+        original = getattr(context.database, step)
+        setattr(context.database, step, lambda *args: (original(*args), vars(context.database).update(change)))
+        return model.run_series(context, Experiment("pods", OutageMode.PODS, region=model.WEST))[0]
+
+
+def was_held(outage):
+    return outage.at(Milestone.HEALING) - outage.at(Milestone.INJECTING) >= HOLD_S
+
+
+@pytest.mark.parametrize(("change", "text"), [*DAMAGE, ({"defects": {"shop.orders blocks"}}, "without a leader")])
+def test_damage_during_the_fault_violates_and_ends_it(tmp_path, change, text):
+    outage = record(tmp_path, "lose", change)
+    verdict = test_failover.test_failover_after_pod_loss(PLAN, [outage])
+    assert (verdict.outcome, text in verdict.observed) == (Outcome.VIOLATED, True), verdict.observed
+    assert not was_held(outage)
+    assert text in describe_harm(PLAN, outage, [])
+
+
+@pytest.mark.parametrize(("change", "text"), DAMAGE)
+def test_damage_after_healing_violates(tmp_path, change, text):
+    outage = record(tmp_path, "restore", change, model.PLAN)
+    verdict = test_failover.test_regions_rejoin_automatically(PLAN, [outage])
+    assert (verdict.outcome, text in verdict.observed) == (Outcome.VIOLATED, True), verdict.observed
+
+
+@pytest.mark.parametrize(
+    ("change", "outcome"),
+    [
+        pytest.param({"extra_latency": 0.4}, Outcome.MET, id="a distant quorum"),
+        pytest.param({"gauges": {"ranges": 1000, "leaders": 995}}, Outcome.MET, id="leaders move"),
+        pytest.param({"gauges": {"ranges": 1000, "leaders": 700, "quiescent": 900}}, Outcome.MET, id="idle ranges"),
+        pytest.param({"defects": {"shop.orders is locked"}}, Outcome.MET, id="only a canary would see it"),
+        *(
+            pytest.param({"gauges": {gauge: None}}, Outcome.INCONCLUSIVE, id=f"no {gauge}")
+            for gauge in ("unavailable", "ranges", "leaders", "tripped", "slow_raft", "live_nodes")
+        ),
+    ],
+)
+def test_no_evidence_of_damage(tmp_path, change, outcome):
+    outage = record(tmp_path, "lose", change)
+    verdict = test_failover.test_failover_after_pod_loss(PLAN, [outage])
+    assert verdict.outcome is outcome, verdict.observed
+    assert NO_CANARY in verdict.warnings
+    assert was_held(outage)
+    assert describe_harm(PLAN, outage, []) == ""
