@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.fixtures.guard import preconditions_of
+from meshproof.fixtures.guard import PLANTED, preconditions_of
 from meshproof.fixtures.requirements import is_disruptive, requirement_of
 from meshproof.fixtures.run import current_run
 from meshproof.storage.files import write_json
@@ -37,6 +37,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     # The guard would refuse the disruption under test if one of these found the planted fault first.
     preconditions = {each for item in items if requirement_of(item) == exempt for each in preconditions_of(item)}
     preconditions &= {*config.getoption("--follows")} - {exempt}
+    config.stash[PLANTED] = frozenset(config.getoption("--follows"))
 
     def is_deselected(item: pytest.Item) -> bool:
         requirement = requirement_of(item) or ""

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from datetime import timedelta
 from fractions import Fraction
 from http import HTTPStatus
 from typing import Literal
@@ -94,7 +93,7 @@ def planned_pods(fleet: Fleet, region: str, node: str) -> Iterator[tuple[str, Ku
             yield "policy test", pod
     if Capability.DISRUPTION in fleet.capabilities:
         if has_timers(fleet, region):
-            yield "outage timer", timer_template(fleet, _RUN, "", 1, timedelta())
+            yield "outage timer", timer_template(fleet, _RUN, "")
         if has_partitions(fleet, region):
             yield "partition", partition_template(fleet, _RUN)
 

@@ -14,10 +14,11 @@ from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
 from meshproof.kube.nodes import is_leaving, is_unreachable
 from meshproof.kube.pods import has_terminated, pull_failure
 from meshproof.model.changes import Dependency
+from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.flows import FlowEnd
 from meshproof.model.plan import Cni, Plan
 from meshproof.probes.runtime.deploy import PROBE_ROLES, ipv4_of, is_ready, restart_count
-from meshproof.probes.runtime.permissions import CALICO_NAMESPACES, TIGERA_OPERATOR, planned_cni_namespace
+from meshproof.probes.runtime.permissions import CALICO_NAMESPACES, planned_cni_namespace
 from meshproof.probes.runtime.workloads import has_role
 
 PROGRESS_DEADLINE = timedelta(seconds=90)

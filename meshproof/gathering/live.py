@@ -37,9 +37,9 @@ from meshproof.probes.runtime.replacement import replace_lost_pods
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
-from meshproof.provision.outages.journal import Journal, journal_of, run_journal, run_journals
+from meshproof.provision.outages.journal import Journal, journal_of, journals_of, run_journal, run_journals
 from meshproof.provision.outages.probe_pods import DeleteProbePods
-from meshproof.provision.outages.recovery import exclusive_disruption
+from meshproof.provision.outages.recovery import exclusive_disruption, recorded_outages
 from meshproof.provision.progress import Progress
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.storage.changes import ChangeLog
@@ -87,7 +87,6 @@ class LiveSource:
         self._journals: list[Journal] = []
         self._leftovers: list[str] = []
         self._up: Fleet | None = None
-        self._heal: Callable[[], object] = tuple
         self._lease = ExitStack()
         self._clusters: Clusters | None = None
         self._monitor: ChangeMonitor | None = None
@@ -109,12 +108,12 @@ class LiveSource:
                 needs |= {Capability.DATABASE}
             if self._keep:
                 config = self.provider.persist(config, progress=progress, needs=needs)
+            self._journals = list(journals_of(config.name))  # an outage in one of them may be why `up` fails
             fleet = self.provider.up(config, folder=folder, progress=progress, needs=needs)
             self._up = fleet
             self._undo.append(lambda: self._down(fleet))
-            self._journals.append(journal := journal_of(fleet))
-            self._heal = journal.heal_abandoned
-            journal.heal()  # an outage left by an earlier run would fail every check
+            self._journals = [journal_of(fleet)]
+            journal_of(fleet).read_inactive()  # another process's outage would fail every check
             if self._disruption is not None:
                 fleet = self._restrict(allow_disruption(fleet, self._disruption))
             fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
@@ -140,7 +139,6 @@ class LiveSource:
         errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
         steps: list[Callable[[], object]] = [
-            self._heal,
             self._lease.close,
             *reversed(undo),
             partial(self._find_leftovers, run, self._up),
@@ -167,7 +165,6 @@ class LiveSource:
         del self._undo[1:]
         for journal in self._journals:
             journal.path.unlink(missing_ok=True)
-        self._heal = tuple
         with ignore_errors("releasing the Lease of an environment that has ended", OutageError):
             self._lease.close()
 
@@ -179,7 +176,7 @@ class LiveSource:
         if fleet is None or _is_deleted(fleet) or self.provider.failure(fleet):
             return
         events = read_events(run, ResourceEvent)
-        self._leftovers = list(leftover_databases(events))
+        self._leftovers += leftover_databases(events)
         if self._clusters is not None and not self._keep:
             self._leftovers += leftover_objects(events, self._clusters)
 
@@ -301,6 +298,8 @@ class LiveSource:
         if disrupts and Capability.DISRUPTION in fleet.capabilities:
             progress.stage("Lease for disruptions")
             self._lease.enter_context(exclusive_disruption(fleet, holder=deploy.run_label(run.id)))
+        elif regions := recorded_outages(fleet):
+            self._leftovers.append(f"another run's outage (in {', '.join(regions)}); run `meshproof heal FILE`")
 
     def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
         try:

@@ -193,13 +193,20 @@ class Cluster:
         """Apply a JSON merge patch (RFC 7396)."""
         return self._request("PATCH", path, {}, changes)
 
-    def delete(self, path: str, *, grace_seconds: int | None = None) -> None:
-        """Delete an object and its dependents, if it exists. By default a pod gets its own grace period."""
+    def delete(self, path: str, *, grace_seconds: int | None = None, uid: str | None = None) -> None:
+        """Delete an object and its dependents, if it exists. By default a pod gets its own grace period.
+
+        With `uid`, a successor of the same name is left alone.
+        """
         self.before_delete(path)
         options: KubeObject = {"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}
         if grace_seconds is not None:
             options["gracePeriodSeconds"] = grace_seconds
-        with suppress_status(HTTPStatus.NOT_FOUND):
+        gone = [HTTPStatus.NOT_FOUND]
+        if uid:
+            options["preconditions"] = {"uid": uid}
+            gone.append(HTTPStatus.CONFLICT)
+        with suppress_status(*gone):
             self._request("DELETE", path, {}, options)
         record_deletion(KubeResource(self.region, path))
 

@@ -5,10 +5,11 @@ from collections.abc import Iterator
 from meshproof.analysis.formation.members import has_ordinal
 from meshproof.analysis.parsers.cockroach import expand_variables, try_parse_start
 from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.labels import OWNED
 from meshproof.model.plan import DatabasePlan
 
 STATEFUL_SET = "StatefulSet"
-STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet", "PodTemplate")
+STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet")
 """Init jobs and clients often have the database's labels."""
 
 
@@ -23,6 +24,8 @@ def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[Ku
     namespace = database.namespace(cluster.region)
     members, candidates = [], []
     for pod in pods:
+        if OWNED in (pod["metadata"].get("labels") or {}):  # a test pod can have the database's labels and ports
+            continue
         if is_member(pod, database, cluster.region):
             members.append(pod)
         elif pod["metadata"]["namespace"] == namespace and controller_of(pod)[0] not in ("", *STATELESS_CONTROLLERS):
@@ -58,7 +61,7 @@ def service_selects(service: KubeObject, pod: KubeObject) -> bool:
 def controller_of(obj: KubeObject) -> tuple[str, str]:
     """Return (kind, name) of the object's controller; empty strings if it has none."""
     owners = obj["metadata"].get("ownerReferences") or ()
-    return next(((owner["kind"], owner["name"]) for owner in owners if owner.get("controller")), ("", ""))
+    return next(((owner["kind"], owner["name"]) for owner in owners if owner.get("controller") is True), ("", ""))
 
 
 def database_container(pod_spec: KubeObject, database: DatabasePlan) -> KubeObject:

@@ -41,6 +41,13 @@ _POD_SUMMARY = _fields(
 )
 
 
+def uid_of(item: KubeObject) -> str:
+    """Return an object's UID. Raises KeyError or ValueError if it has none."""
+    if isinstance(uid := item["metadata"]["uid"], str) and uid:
+        return uid
+    raise ValueError(f"the UID is {uid}")
+
+
 def trim(item: KubeObject) -> KubeObject:
     """Remove `managedFields`, often half of an object, in place."""
     item.get("metadata", {}).pop("managedFields", None)

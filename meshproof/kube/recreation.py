@@ -9,7 +9,8 @@ from collections.abc import Iterable
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import STATEFUL_SET, controller_of, database_container
-from meshproof.kube.nodes import is_leaving, matches_node_affinity, may_run_on
+from meshproof.kube.nodes import is_cordoned, matches_node_affinity, may_run_on
+from meshproof.kube.objects import uid_of
 from meshproof.kube.stores import DATA_LOSS, require_durable_stores
 from meshproof.model.disruption import CNI_AGENTS
 from meshproof.model.plan import DatabasePlan
@@ -69,6 +70,7 @@ def _by_name(objects: Iterable[KubeObject]) -> dict[str, KubeObject]:
 
 
 def _require_controller(pod: KubeObject) -> tuple[str, str]:
+    uid_of(pod)  # the deletion names it, so that it cannot hit a successor
     kind, name = controller_of(pod)
     if not kind:
         observed = f"pod {pod['metadata']['name']} has no controller in ownerReferences"
@@ -114,15 +116,15 @@ def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
     """Return the node's name. A local volume, anti-affinity or a lack of room can rule out every other node."""
     name = str(node["metadata"]["name"])
     subject = f"node {name} of pod {pod['metadata']['name']}"
-    if node["spec"].get("unschedulable") or is_leaving(node):
+    if is_cordoned(node):
         observed = f"{subject} is cordoned or is being removed"
         raise PreconditionError(_NOT_SCHEDULED, observed=observed, remedy="uncordon the node, or finish draining it")
     conditions = {each["type"]: each["status"] for each in node["status"]["conditions"]}
     for condition, healthy in _HEALTHY_NODE.items():
         if conditions[condition] != healthy:
             raise PreconditionError(_NOT_SCHEDULED, observed=f"{subject} has {condition}={conditions[condition]}")
+    taints = ", ".join(f"{taint['key']}:{taint['effect']}" for taint in node["spec"].get("taints", ())) or "none"
     if not (may_run_on(node, pod["spec"]) and matches_node_affinity(node, pod["spec"])):
-        taints = ", ".join(f"{taint['key']}:{taint['effect']}" for taint in node["spec"].get("taints", ())) or "none"
         observed = f"{subject} no longer matches its tolerations, nodeSelector or node affinity (taints: {taints})"
         raise PreconditionError(_NOT_SCHEDULED, observed=observed, remedy="restore the node's labels and taints")
     return name

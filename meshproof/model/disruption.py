@@ -13,6 +13,9 @@ from meshproof.model.plan import Cni, Plan
 CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
 """The Deployment that connects a cluster's CNI control plane to the mesh."""
 
+TIGERA_OPERATOR = ("tigera-operator", "tigera-operator")
+"""The namespace and name of the operator's Deployment."""
+
 CNI_AGENTS = {Cni.CALICO_BGP: "calico-node", Cni.CILIUM_CLUSTERMESH: "cilium"}
 """The DaemonSet of the CNI's agents."""
 
@@ -32,7 +35,7 @@ class Disruption:
         has_timer: whether `outages.timer` undoes it if the runner is lost; None if nothing has to be undone then.
         consent: what it needs beyond `--allow-disruption`, because it affects other workloads than the database.
         affects_database: it takes database nodes away, so a violation that bears on survival refuses it.
-        requires: the requirements whose violation means that the target might not come back.
+        requires: what must be met for the target to come back. The guard evaluates these itself.
     """
 
     fault: str
@@ -62,6 +65,13 @@ def _first_region_with_several_nodes(plan: Plan) -> tuple[str, ...]:
     return tuple(region.name for region in plan.regions if region.node_count > 1)[:1]
 
 
+DATABASE_CAN_REJOIN = (
+    *("DB-FORM-007", "DB-FORM-008", "NET-DNS-006"),  # a restarted node finds the others
+    *("DB-FORM-009", "DB-FORM-022", "SEC-TLS-012"),  # they accept its version, clock and certificate
+    *("DB-FORM-010", "DB-FORM-017"),  # the others reach each other, and its pod fits a node
+)
+"""The `requires` of regional outages, and of the deletion of a database pod."""
+
 _DNS_CAN_START = ("NET-DNS-004",)
 _CNI_CAN_START = ("MESH-CP-001",)
 
@@ -71,6 +81,7 @@ DELETE_DATABASE_POD = Disruption(
     target=lambda plan: plan.database.service if plan.database else "",
     impact="sessions on that database node break",
     affects_database=True,
+    requires=DATABASE_CAN_REJOIN,
 )
 DELETE_DNS_POD = Disruption(
     fault="One DNS pod is force-deleted",

@@ -799,6 +799,11 @@ class OutageSettings(Section):
         default=None,
         example="[dns, cni]",
     )
+    suspended: tuple[str, ...] = setting(
+        "the reconcilers, as `outage plan` names them, that will not scale a workload back during an outage",
+        default=(),
+        example="[argocd-controller]",
+    )
 
 
 class Plan(Section, kw_only=True):

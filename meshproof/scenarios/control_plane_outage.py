@@ -12,6 +12,7 @@ from meshproof.analysis.parsers.cilium import parse_ipcache, parse_status
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, DeadlineExceeded, PodGone
 from meshproof.model import disruption
+from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.plan import Cni
 from meshproof.polling import poll
@@ -19,7 +20,6 @@ from meshproof.probes.observers.cilium.api import cilium_pods, find_agent, ipcac
 from meshproof.probes.preflight import agents_namespace
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_node_pods
-from meshproof.probes.runtime.permissions import TIGERA_OPERATOR
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.components import plan_pod_deletion, plan_scale_down
 from meshproof.scenarios.disruptor import Disruptor

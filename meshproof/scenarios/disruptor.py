@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 
-from meshproof.analysis.formation.members import database_of
 from meshproof.model.disruption import DELETE_DATABASE_POD, Disruption
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import DatabasePod
@@ -14,7 +13,7 @@ from meshproof.model.fleet import Capability, OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.preconditions import PreconditionError
 from meshproof.probes.database.interface import DatabaseAdapter
-from meshproof.probes.observers.formation.workloads import read_pods
+from meshproof.probes.observers.formation.workloads import all_database_pods
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.components import component_ttl
@@ -23,7 +22,7 @@ from meshproof.scenarios.preconditions import (
     QuorumLossError,
     failing_canary,
     require_healthy,
-    require_quorum,
+    require_survival,
 )
 
 RECOVERY_TIMEOUT = timedelta(seconds=60)
@@ -93,15 +92,21 @@ class Disruptor:
             return
         database = self.database() if Capability.DATABASE in capabilities else None
         canary = partial(failing_canary, plan, database) if database else lambda: ""
-        wait_until_healthy = partial(require_healthy, plan, database, self._pods, RECOVERY_TIMEOUT, canary)
-        wait_until_healthy()
+        require_healthy(plan, database, self._pods, RECOVERY_TIMEOUT, canary)
         if disruption is not DELETE_DATABASE_POD:
             return
         if database is None:
             raise PreconditionError("no fault was injected: without database.access, the placement is unknown")
-        require_quorum(plan, database, self._pods(), mode=OutageMode.SHUTDOWN, regions=regions, accepted=self.accepted)
-        wait_until_healthy()  # listing the ranges can take minutes
+        require_survival(
+            plan,
+            database,
+            self._pods,
+            mode=OutageMode.SHUTDOWN,
+            regions=regions,
+            accepted=self.accepted,
+            within=RECOVERY_TIMEOUT,
+            client_problem=canary,
+        )
 
     def _pods(self) -> list[DatabasePod]:
-        database = database_of(self.guard.fleet.plan)
-        return [pod for region in self.clusters.regions for pod in read_pods(self.clusters.cluster(region), database)]
+        return all_database_pods(self.clusters)

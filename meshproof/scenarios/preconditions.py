@@ -1,4 +1,7 @@
-"""Establish that the database can bear a fault. The guard calls these immediately before it injects one."""
+"""Establish that the database can bear a fault. The guard calls these immediately before it injects one.
+
+Each `require_` function returns what it has established, and raises if that is false or unknown.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
@@ -7,22 +10,27 @@ from datetime import timedelta
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import with_sqlstate
+from meshproof.analysis.survival.headroom import require_headroom
 from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import log
 from meshproof.model.catalogue import Catalogue
 from meshproof.model.errors import MeshproofError
-from meshproof.model.facts import DatabasePod, Impact
+from meshproof.model.facts import DatabasePod, Impact, NodeLoad
 from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
-from meshproof.model.preconditions import PreconditionError
+from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.polling import poll
-from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, SessionError
+from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, DatabaseError, SessionError
+
+LAST_CHECK = timedelta(seconds=10)
+"""The wait for health just before the injection. It allows for one failed request, and not for a recovery."""
 
 FAILOVER = "DB-SURV-001"
 PLACEMENT = frozenset({"DB-FORM-014", "DB-SURV-012"})
-"""These concern the loss of any region. `require_quorum` decides for the one that an outage hits."""
+"""These concern the loss of any region. `require_survival` decides for the one that an outage hits."""
 
 
 class QuorumLossError(MeshproofError):
@@ -40,6 +48,8 @@ def unready_reason(plan: Plan, pods: Sequence[DatabasePod]) -> str:
     for pod in pods:
         if pod.terminating or not pod.ready:
             return f"pod {pod.region}/{pod.name} is {'terminating' if pod.terminating else 'not Ready'}"
+        if pod.phase != "Running" or not pod.started:  # the Ready condition lags behind a crash
+            return f"the database container of pod {pod.region}/{pod.name} is not known to run"
     for region in plan.regions:
         actual = sum(pod.region == region.name for pod in pods)
         planned = database_of(plan).replicas_in(region.name)
@@ -68,13 +78,14 @@ def require_healthy(
     list_pods: Callable[[], Sequence[DatabasePod]],
     within: timedelta,
     client_problem: Callable[[], str] = lambda: "",
-) -> None:
+) -> Established:
     """Wait until Kubernetes, the database (given a login) and clients report no problem. Raises PreconditionError."""
 
     def problem() -> str:
         try:
-            status = database.unhealthy_reason() if database else ""
-            return status or unready_reason(plan, list_pods()) or client_problem()
+            with reading("the database's health"):
+                status = database.unhealthy_reason() if database else ""
+                return status or unready_reason(plan, list_pods()) or client_problem()
         except ProbeError as error:
             return str(error)
 
@@ -82,23 +93,50 @@ def require_healthy(
         raise PreconditionError(
             f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s: {reason}"
         )
+    pods = sum(database_of(plan).replicas_in(region.name) for region in plan.regions)
+    state = ", their nodes are live, and all data is fully replicated and has a leader" if database else ""
+    return Established("Health", f"all {pods} database pods are Ready{state}")
 
 
-def require_quorum(
+def read_load(database: DatabaseAdapter) -> Sequence[NodeLoad]:
+    """Return the load of the live nodes. Raises PreconditionError."""
+    try:
+        with reading("the database's load"):
+            return database.read_load()
+    except (DatabaseError, ProbeError) as error:
+        raise PreconditionError(
+            "no fault was injected: the load of the nodes is unknown", observed=str(error)
+        ) from error
+
+
+def require_survival(
     plan: Plan,
     database: DatabaseAdapter,
-    pods: Sequence[DatabasePod],
+    list_pods: Callable[[], Sequence[DatabasePod]],
     *,
     mode: OutageMode,
     regions: Sequence[str],
     accepted: Collection[str],
+    within: timedelta,
+    client_problem: Callable[[], str],
 ) -> Impact:
-    """Predict the loss of quorum from the current placement. Raises QuorumLossError unless it is accepted."""
-    placement = replace(database.read_placement(), pods=tuple((pod.region, pod.name) for pod in pods))
+    """Establish quorum, health and headroom for an outage, log them, and return its predicted impact.
+
+    Raises:
+        QuorumLossError: a database that is not `accepted` would lose its quorum, or the placement is unknown.
+        PreconditionError: see `require_healthy` and `require_headroom`.
+    """
+    with reading("the placement of the ranges"):
+        placement = replace(database.read_placement(), pods=tuple((pod.region, pod.name) for pod in list_pods()))
     impact = predict_impact(plan, placement, mode, regions)
     if options := missing_acceptance(impact, accepted):
         raise QuorumLossError(
             f"refused for {format_list(regions)}, and no fault was injected: {describe_impact(impact)}; "
             f"to accept that, pass {options}"
         )
+    # After the placement, because listing the ranges can take minutes.
+    health = require_healthy(plan, database, list_pods, within, client_problem)
+    headroom = require_headroom(plan, read_load(database), mode, regions)
+    for topic, text in (Established("Impact", describe_impact(impact)), health, headroom):
+        log.info("precondition %s: %s", topic, text)
     return impact

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from meshproof.analysis.formation.refusals import with_sqlstate
 from meshproof.model.errors import MeshproofError
-from meshproof.model.facts import COCKROACHDB, POSTGRESQL, RangeSample, ReadinessSample
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL, NodeLoad, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.plan import Canary
@@ -115,6 +115,9 @@ class DatabaseAdapter(Protocol):
 
     def unhealthy_reason(self) -> str:
         """Return "" if all nodes are live and all data is fully replicated, or else a short reason."""
+
+    def read_load(self) -> Sequence[NodeLoad]:
+        """Return the load of each live node, if the engine spreads its load. Raises DatabaseError if one is unknown."""
 
     def primary_region(self) -> str:
         """Return the region of the primary or of the workload's leaseholders; "" if unknown."""

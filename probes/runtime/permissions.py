@@ -6,7 +6,7 @@ from functools import partial
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.labels import LEASE_NAME, LEASE_NAMESPACE
-from meshproof.model.disruption import CONTROL_PLANES
+from meshproof.model.disruption import CONTROL_PLANES, TIGERA_OPERATOR
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.plan import Cni, Plan
 from meshproof.probes.runtime.workloads import client_namespace
@@ -23,8 +23,7 @@ CALICO_WORKLOADS = (
     ("deployments", "calico-kube-controllers"),
 )
 OPERATOR_GROUP = "operator.tigera.io"
-TIGERA_OPERATOR = ("tigera-operator", "tigera-operator")
-"""The namespace and name of the operator's Deployment."""
+
 
 RBAC_GROUP = "rbac.authorization.k8s.io"
 _LEASE_GROUP = "coordination.k8s.io"
@@ -209,7 +208,7 @@ def _disruption_roles(scope: RbacScope) -> Iterator[FeatureRole]:
         jobs = _allow("create delete list", "batch", "jobs", namespace, purpose)
         account = RbacRule("get", "", "serviceaccounts", namespace, purpose, TIMER_ACCOUNT)
         yield FeatureRole("outage-timer", (*jobs, dry_run, account))
-        yield FeatureRole("scale-back", tuple(r for r in rules if r.resource.endswith("/scale")), for_timer=True)
+        yield FeatureRole("scale-back", tuple(r for r in rules if r.group == "apps"), for_timer=True)
 
 
 def has_partitions(fleet: Fleet, region: str) -> bool:
@@ -224,14 +223,13 @@ def has_timers(fleet: Fleet, region: str) -> bool:
 
 def _precondition_rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Yield what the guard reads, in the surviving regions too."""
-    yield RbacRule("get", "", "nodes", None, "to confirm that a pod can return to its node")
     if not scope.has(Capability.DATABASE_PODS):
         return
     namespace, purpose = scope.database_namespace, "to confirm that the data outlasts its pod"
-    yield from _allow("get list", "", "persistentvolumeclaims", namespace, purpose)
+    yield RbacRule("list", "", "persistentvolumeclaims", namespace, purpose)
     yield RbacRule("get", "", "persistentvolumes", None, purpose)
     yield from _allow("get watch", "", "pods", namespace, "to confirm that a killed container has died")
-    yield from _allow("get list", "apps", "statefulsets", namespace, "to detect an operator or a pending rollout")
+    yield RbacRule("list", "apps", "statefulsets", namespace, "to detect an operator or a pending rollout")
     if scope.fleet.provider != "attach":
         yield RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover")
 
@@ -272,10 +270,9 @@ def _shared_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 def _scale_rules(resource: str, namespace: str, name: str | None) -> Iterator[RbacRule]:
     purpose = f"to stop {name or 'the database'} for an outage"
-    yield from _allow("get patch update", "apps", f"{resource}/scale", namespace, purpose, name)
-    purpose = "to find what would undo the outage"
+    yield from _allow("get update", "apps", f"{resource}/scale", namespace, purpose, name)
+    purpose = "to find what would undo the outage, and to roll back only its own change"
     yield RbacRule("get", "apps", resource, namespace, purpose, name)
-    yield RbacRule("list", "autoscaling", "horizontalpodautoscalers", namespace, purpose)
 
 
 def drain_rules(namespace: str, node: str | None = None) -> tuple[RbacRule, ...]:

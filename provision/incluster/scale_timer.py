@@ -1,38 +1,48 @@
-"""Scale a workload back up after a delay. Arguments: the path of its scale subresource, replicas, seconds.
+"""Scale a workload back up after a delay. Arguments: its API path, seconds, replicas, its UID and its generation.
 
 With the path alone, verify by a dry run that this pod could do it.
 """
 
 import sys
 import time
+from http import HTTPStatus
 from http.client import HTTPException
 
 from meshproof.provision.incluster.api import request
 
 
-def restore(path: str, replicas: int) -> None:
-    """Scale to `replicas` if the workload is still at zero; retry until the API server accepts it."""
+def restore(path: str, replicas: int, uid: str, generation: int) -> None:
+    """Scale to `replicas` if the workload is as the outage left it. Raises OSError, also for a conflict."""
+    scale = request("GET", f"{path}/scale")  # first, so that its resourceVersion also protects the next request
+    metadata = request("GET", path)["metadata"]
+    if not scale["spec"].get("replicas") and (metadata["uid"], metadata["generation"]) == (uid, generation):
+        request("PUT", f"{path}/scale", {**scale, "spec": {"replicas": replicas}})
+
+
+def dry_run(path: str) -> None:
+    """Send the requests of `restore` without an effect."""
+    request("GET", path)
+    scale = request("GET", f"{path}/scale")
+    del scale["metadata"]["resourceVersion"]
+    request("PUT", f"{path}/scale?dryRun=All", scale)
+
+
+def main(path: str, seconds: str = "", replicas: str = "", uid: str = "", generation: str = "") -> None:
+    """Run the dry run, or the timer. That retries for as long as the workload exists."""
+    if not seconds:
+        dry_run(path)
+        return
+    time.sleep(float(seconds))
     while True:
         try:
-            scale = request("GET", path)
-            if not scale["spec"].get("replicas"):
-                request("PUT", path, {**scale, "spec": {"replicas": replicas}})
+            restore(path, int(replicas), uid, int(generation))
         except (OSError, HTTPException) as error:
             sys.stderr.write(f"{path}: {error}\n")
+            if getattr(error, "code", None) == HTTPStatus.NOT_FOUND:
+                return
             time.sleep(2)
         else:
             return
-
-
-def main(path: str, replicas: str = "", seconds: str = "") -> None:
-    """Run the timer, or the dry run."""
-    if replicas:
-        time.sleep(float(seconds))
-        restore(path, int(replicas))
-    else:
-        scale = request("GET", path)
-        del scale["metadata"]["resourceVersion"]
-        request("PUT", f"{path}?dryRun=All", scale)
 
 
 if __name__ == "__main__":

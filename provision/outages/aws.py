@@ -171,7 +171,9 @@ class AwsOutages:
         nodes = self._nodes(ec2)
         types = ec2.describe("instance_types", InstanceTypes=sorted({node["InstanceType"] for node in nodes}))
         for risk, present in {
-            "their instance store would be erased": any(each.get("InstanceStorageSupported") for each in types),
+            "their instance store would be erased": any(
+                each.get("InstanceStorageSupported") is not False for each in types
+            ),
             "Auto Scaling would terminate them": any("aws:autoscaling:groupName" in tags_of(node) for node in nodes),
             "Spot Instances may not start again": any(node.get("InstanceLifecycle") == "spot" for node in nodes),
         }.items():

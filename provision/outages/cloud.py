@@ -1,20 +1,16 @@
 """Helpers for outages through the AWS and Azure APIs. These have no timer: only a run or `heal` ends them."""
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from ipaddress import IPv4Address
 from typing import TypeVar
 
 from meshproof.model.cidr import covers
-from meshproof.model.fleet import ClusterHandle
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
 from meshproof.provision.cloud.tags import OUTAGES_TAG
-from meshproof.provision.connection import connected
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import state_home
 from meshproof.provision.outages import OutageError
-from meshproof.provision.outages.journal import Journal
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.steps import Step, StepContext, StepRunner
 
@@ -31,27 +27,6 @@ def run_steps(name: str, actions: dict[str, Callable[[StepContext], T]]) -> list
         return runner.run(Step(name, scope, action, TIMEOUT) for scope, action in actions.items())
     except ProvisionError as error:
         raise OutageError(str(error)) from error
-
-
-def heal_before_attaching(journal: Journal, clusters: Iterable[ClusterHandle]) -> None:
-    """End a dead process's outage, then wait for the nodes, which may be booting. Raises `OutageError`."""
-
-    def wait(cluster: ClusterHandle, step: StepContext) -> None:
-        step.wait_for("all nodes to be Ready", partial(_nodes_ready, cluster, step))
-
-    if journal.heal_abandoned():
-        run_steps("wait for nodes", {cluster.region: partial(wait, cluster) for cluster in clusters})
-
-
-def _nodes_ready(cluster: ClusterHandle, step: StepContext) -> bool:
-    try:
-        with connected(cluster, OutageError) as api:
-            nodes = api.items("/api/v1/nodes")
-    except ProvisionError as error:
-        step.log(str(error))
-        return False
-    conditions = (condition for node in nodes for condition in node["status"].get("conditions", ()))
-    return all(condition["status"] == "True" for condition in conditions if condition["type"] == "Ready")
 
 
 def require_nodes(plan: Plan, name: str, addresses: Iterable[str]) -> None:

@@ -21,6 +21,7 @@ from meshproof.provision.outages.replicas import (
     DEPLOYMENTS,
     pods_path,
     require_timers,
+    require_undisturbed,
     scale_to_zero,
     snapshot_replicas,
     start_timer,
@@ -54,7 +55,7 @@ def plan_scale_down(
     def inject() -> tuple[()]:
         require_timers(fleet, workloads)
         for workload in reversed(workloads):
-            scale_to_zero(handle, workload)
+            scale_to_zero(workload)
         return ()
 
     return OutageSteps(
@@ -62,7 +63,10 @@ def plan_scale_down(
         inject,
         prepare=(start_timers,) if fleet.outage_timer else (),
         verify_rollback=lambda _until: verify_scaling(fleet, workloads),
-        settle=partial(wait_until_ready, handle, workloads[0]),
+        settle=partial(wait_until_ready, workloads[0]),
+        verify_targets=lambda: [
+            require_undisturbed(fleet, x, operator_paused=x is not workloads[-1]) for x in workloads
+        ],
     )
 
 

@@ -1,9 +1,11 @@
 """Plan to cordon a node. An annotation tells this cordon from an administrator's."""
 
 from dataclasses import dataclass
+from secrets import token_hex
 from typing import ClassVar
 
 from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.transport import USER_AGENT
 from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError
@@ -15,7 +17,7 @@ CORDONED = "meshproof/cordoned"
 
 @dataclass(frozen=True)
 class UncordonNode:
-    """The rollback for a cordoned node."""
+    """The rollback for a cordoned node. `token` is the value of its annotation, and is unique to that cordon."""
 
     kind: ClassVar[str] = "schedulable"
 
@@ -23,20 +25,28 @@ class UncordonNode:
     kubeconfig: str
     context: str
     node: str
+    token: str
 
     def apply(self) -> str:
-        """Uncordon the node if a run has cordoned it. Raises OutageError."""
+        """Uncordon the node if this run has cordoned it. Raises OutageError."""
         subject = f"{self.region}: node {self.node}"
         with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
-            if CORDONED not in (_read_node(api, self.node)["metadata"].get("annotations") or {}):
-                return f"{subject} is not cordoned by a run"
-            changes = {"metadata": {"annotations": {CORDONED: None}}, "spec": {"unschedulable": None}}
-            api.patch(f"{NODES}/{self.node}", changes)
-        return f"{subject} uncordoned"
+            metadata = _read_node(api, self.node)["metadata"]
+            if metadata.get("annotations", {}).get(CORDONED) != self.token:
+                return f"{subject} is not cordoned by this run"
+            # The annotation outlasts an administrator's uncordon and cordon, but the field then has another manager.
+            is_ours = any(
+                entry["manager"] == USER_AGENT and "f:unschedulable" in entry["fieldsV1"].get("f:spec", {})
+                for entry in metadata["managedFields"]
+            )
+            spec = {"unschedulable": None} if is_ours else {}
+            api.patch(f"{NODES}/{self.node}", {"metadata": {"annotations": {CORDONED: None}}, "spec": spec})
+        return f"{subject} uncordoned" if is_ours else f"{subject} is no longer cordoned by this run"
 
 
 def plan_cordon(handle: ClusterHandle, node: str) -> OutageSteps:
     """Plan to cordon a node, unless it is cordoned already. The rollback needs the same permission as the cordon."""
+    token = token_hex(4)
 
     def inject() -> tuple[()]:
         with connected(handle, OutageError) as api:
@@ -47,11 +57,11 @@ def plan_cordon(handle: ClusterHandle, node: str) -> OutageSteps:
                     cause="a drain is in progress",
                     remedy=f"try again later, or kubectl --context {handle.context} uncordon {node}",
                 )
-            changes = {"metadata": {"annotations": {CORDONED: "true"}}, "spec": {"unschedulable": True}}
+            changes = {"metadata": {"annotations": {CORDONED: token}}, "spec": {"unschedulable": True}}
             api.patch(f"{NODES}/{node}", changes)
         return ()
 
-    return OutageSteps((UncordonNode(handle.region, handle.kubeconfig, handle.context, node),), inject)
+    return OutageSteps((UncordonNode(handle.region, handle.kubeconfig, handle.context, node, token),), inject)
 
 
 def _read_node(api: Cluster, node: str) -> KubeObject:

@@ -18,7 +18,7 @@ from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.preconditions import Established
-from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages import OutageError, OutageRequest, establishing
 from meshproof.provision.outages.journal import Rollback, apply_rollback, journal_of
 from meshproof.provision.outages.lease import RENEW_INTERVAL, DisruptionLease
 
@@ -237,7 +237,8 @@ class GuardedOutages:
                 expected=f"one or more of {', '.join(sorted(regions))}",
                 observed=", ".join(request.regions) or "none",
             )
-        return self._planners[request.mode](request)
+        with establishing(fleet.plan.name):
+            return self._planners[request.mode](request)
 
 
 @contextmanager

@@ -4,7 +4,7 @@ import secrets
 from datetime import timedelta
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import AdmissionError, ApiError
+from meshproof.kube.errors import AdmissionError
 from meshproof.kube.labels import OUTAGE
 from meshproof.kube.pods import dry_run_pod, pull_failure, with_settings
 from meshproof.model.fleet import Fleet
@@ -59,12 +59,9 @@ def find_job(api: Cluster, namespace: str, name: str) -> KubeObject:
 
 
 def delete_job(api: Cluster, namespace: str, name: str) -> None:
-    """Delete the Job and all that it owns, if it exists. Raises ApiError."""
-    try:
-        api.delete(f"{jobs_path(namespace)}/{name}")
-    except ApiError:
-        if find_job(api, namespace, name):
-            raise
+    """Delete an outage's Job and all that it owns. A Job without its label is left alone. Raises ApiError."""
+    if job := find_job(api, namespace, name):
+        api.delete(f"{jobs_path(namespace)}/{name}", uid=job["metadata"]["uid"])
 
 
 def outage_pods(api: Cluster, namespace: str, name: str) -> list[KubeObject]:

@@ -9,12 +9,12 @@ import hashlib
 import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
-from typing import Any, ClassVar, Protocol, cast
+from typing import Any, ClassVar, Protocol, cast, get_type_hints
 
 from meshproof.logs import timed
 from meshproof.model.fleet import Fleet
@@ -71,7 +71,11 @@ def from_json(data: dict[str, Any]) -> Rollback:
     """Deserialize a rollback. Raises `KeyError` for an unknown kind and `TypeError` for mismatched fields."""
     fields = dict(data)
     module, _, name = KINDS[fields.pop("kind")].partition(":")
-    return cast(Rollback, getattr(import_module(module), name)(**fields))
+    kind = getattr(import_module(module), name)
+    for key, expected in get_type_hints(kind).items():
+        if expected in (str, int) and type(fields.get(key, expected())) is not expected:
+            raise TypeError(f"{key} is not of the type {expected.__name__}")
+    return cast(Rollback, kind(**fields))
 
 
 @dataclass(frozen=True)
@@ -151,40 +155,48 @@ class Journal:
         Raises:
             OutageError: a rollback failed and stays in the journal, or another live process owns the outage.
         """
-        entry = self.read()
+        entry = self.read_inactive()
         if entry is None:
             return ()
-        if entry.has_other_live_owner:
-            raise OutageError(
-                "another running process has an active outage in this environment",
-                where=entry.environment,
-                observed=str(entry),
-                remedy=f"wait for process {entry.owner.pid} or terminate it; it heals the outage on exit",
-            )
-        healed, failed, errors = [], [], []
-        deferred = [action for action in entry.rollbacks if region not in ("", action.region)]
+        healed, applied, errors = [], [], []
         for action in entry.rollbacks:
-            if action in deferred:
-                continue
-            try:
-                healed.append(apply_rollback(action))
-            except OutageError as error:
-                failed.append(action)
-                errors.append(str(error))
-        if failed or deferred:
-            self._store(replace(entry, rollbacks=(*failed, *deferred)))
-        if failed:
+            if region in ("", action.region):
+                try:
+                    healed.append(apply_rollback(action))
+                    applied.append(action)
+                except OutageError as error:
+                    errors.append(str(error))
+        is_over = self.forget(applied)
+        if errors:
             raise OutageError(
                 f"{entry.outage} could not be healed",
                 where=entry.environment,
                 observed="; ".join(errors),
                 remedy=f"meshproof heal {entry.environment} retries the failed steps",
             )
-        if deferred:
-            return tuple(healed)
+        return (f"{entry.outage}: over", *healed) if is_over else tuple(healed)
+
+    def read_inactive(self) -> JournalEntry | None:
+        """Like `read`, but raise `OutageError` if another live process owns the outage."""
+        entry = self.read()
+        if entry and entry.has_other_live_owner:
+            raise OutageError(
+                "another running process has an active outage in this environment",
+                where=entry.environment,
+                observed=str(entry),
+                remedy=f"wait for process {entry.owner.pid} or terminate it; it heals the outage on exit",
+            )
+        return entry
+
+    def forget(self, rollbacks: Sequence[Rollback]) -> bool:
+        """Remove rollbacks that have been applied, and return whether none is left. Raises `OutageError`."""
+        entry = self.read_inactive()
+        if entry and (left := tuple(each for each in entry.rollbacks if each not in rollbacks)):
+            self._store(replace(entry, rollbacks=left))
+            return False
         self.path.unlink(missing_ok=True)
         _fsync_directory(self.path.parent)
-        return (f"{entry.outage}: over", *healed)
+        return True
 
     def heal_abandoned(self) -> tuple[str, ...]:
         """Heal the outage unless another live process owns it. Raises OutageError."""

@@ -33,7 +33,8 @@ from meshproof.provision.outages.replicas import (
     STATEFUL_SETS,
     RestoreReplicas,
     require_timers,
-    scale,
+    require_undisturbed,
+    scale_down,
     scale_to_zero,
     snapshot_replicas,
     start_timer,
@@ -70,17 +71,22 @@ class KubernetesOutages:
         }
 
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
-        """Pause any operator, kill all database pods, and scale their StatefulSets to zero or delete them."""
+        """Pause any operator, kill all database pods, scale their StatefulSets to zero, and delete them."""
         rollbacks = tuple(
             with_timer(self._fleet, each) for region in request.regions for each in self._controllers(region)
         )
         operators = [each for each in rollbacks if each.resource == DEPLOYMENTS]
         stateful_sets = [each for each in rollbacks if each.resource == STATEFUL_SETS]
         targets: list[TargetPods] = []
+        paused: list[RestoreReplicas] = []
 
         def verify_targets() -> list[Established]:
             targets[:] = map(self._pods, request.regions)
-            return require_recreation(targets, scale_down=True)
+            return [
+                *(require_undisturbed(self._fleet, each, operator_paused=bool(operators)) for each in stateful_sets),
+                *(require_undisturbed(self._fleet, each, scaled_down=each in paused) for each in operators),
+                *require_recreation(targets, scale_down=True),
+            ]
 
         def start_timers() -> None:
             for workload in rollbacks:
@@ -90,18 +96,16 @@ class KubernetesOutages:
 
         def pause_operators() -> None:
             for operator in operators:
-                scale_to_zero(self._fleet.cluster(operator.region), operator)
+                scale_to_zero(operator)
+                paused.append(operator)
 
         def inject() -> tuple[PodTermination, ...]:
             require_timers(self._fleet, rollbacks)
             kill_all(targets)
             for workload in stateful_sets:
-                with connected(self._fleet.cluster(workload.region), OutageError) as api:
-                    scale(api, workload.path, 0)
+                scale_down(workload)
             for each in targets:
-                delete_targets(
-                    replace(each, pods=tuple(pod for pod in each.pods if controller_of(pod)[0] != STATEFUL_SET))
-                )
+                delete_targets(each)  # an OrderedReady StatefulSet deletes none of its pods while they are unready
             kill_restarted(targets)
             wait_for_termination(targets)
             return ()

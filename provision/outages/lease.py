@@ -27,11 +27,13 @@ from meshproof.model.resources import KubeResource, creating
 from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError, require_valid_credential
-from meshproof.provision.outages.journal import Rollback, apply_rollback, from_json, to_json
+from meshproof.provision.outages.journal import Rollback, from_json, to_json
 
 PATH = f"/apis/coordination.k8s.io/v1/namespaces/{LEASE_NAMESPACE}/leases/{LEASE_NAME}"
 ROLLBACKS = "meshproof/rollbacks"
 RUNNER = "meshproof/runner"
+HEALER = "heal-"
+"""The prefix of the holder's name if that is `meshproof heal`."""
 
 DURATION = timedelta(seconds=20)
 RENEW_INTERVAL = timedelta(seconds=4)
@@ -61,7 +63,7 @@ class DisruptionLease:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Take and renew the Leases during the block. Rollbacks of an expired holder are inherited; see `roll_back`.
+        """Take and renew the Leases during the block. Rollbacks of an expired holder are inherited; see `pending`.
 
         Raises:
             LeaseHeldError: another run is active.
@@ -95,58 +97,33 @@ class DisruptionLease:
 
     def record(self, rollbacks: Sequence[Rollback]) -> None:
         """Add each rollback of `CLUSTER_KINDS` to the Lease of its cluster. Raises OutageError."""
-        self._edit_records(rollbacks, lambda recorded, given: _without(recorded, given) + given)
+        self._edit_records(rollbacks, add=True)
 
     def forget(self, rollbacks: Sequence[Rollback]) -> None:
         """Remove rollbacks that have been applied. Raises OutageError."""
-        self._edit_records(rollbacks, _without)
+        self._edit_records(rollbacks, add=False)
 
-    def roll_back(self) -> list[str]:
-        """Apply the recorded rollbacks, continuing past failures, and return a line for each.
+    def pending(self, handle: ClusterHandle) -> list[Rollback | OutageError]:
+        """Return the `rollbacks_in` a cluster's Lease, unless another holder has inherited them. Raises OutageError."""
+        lease = read_lease(handle, RENEW_INTERVAL)
+        return rollbacks_in(lease, handle) if _holder_of(lease) == self._holder else []
 
-        Raises:
-            OutageError: a Lease could not be read, or a rollback failed and stays recorded.
-        """
-        lines: list[str] = []
-        errors: list[OutageError] = []
-        for _, rollbacks in map_concurrently(self._pending, self._clusters, catch=OutageError):
-            if isinstance(rollbacks, OutageError):
-                errors.append(rollbacks)
-                continue
-            for rollback in rollbacks:
-                try:
-                    lines.append(apply_rollback(rollback))
-                    self.forget([rollback])
-                except OutageError as error:
-                    errors.append(error)
-        if errors:
-            observed = "; ".join(map(str, errors))
-            raise OutageError("an outage may still be active", observed=observed, remedy="run `meshproof heal FILE`")
-        return lines
-
-    def _pending(self, handle: ClusterHandle) -> list[Rollback]:
-        with connected(handle, OutageError) as api:
-            lease = _when_available(partial(_read, api), RENEW_INTERVAL)
-        if _holder_of(lease) != self._holder:
-            return []  # whoever took the Lease has inherited them
-        with _readable(handle.region):
-            return [_from_record(record, handle) for record in _records(lease, handle.region)]
-
-    def _edit_records(
-        self, rollbacks: Sequence[Rollback], edit: Callable[[list[KubeObject], list[KubeObject]], list[KubeObject]]
-    ) -> None:
+    def _edit_records(self, rollbacks: Sequence[Rollback], *, add: bool) -> None:
         def edit_in(handle: ClusterHandle) -> None:
-            local = [each for each in rollbacks if each.kind in CLUSTER_KINDS and each.region == handle.region]
-            if local:
+            given = [each for each in rollbacks if each.kind in CLUSTER_KINDS and each.region == handle.region]
+
+            def edit(records: list[KubeObject]) -> list[KubeObject]:
+                others = [record for record in records if _from_record(record, handle) not in given]
+                return others + list(map(_to_record, given)) if add else others
+
+            if given:
                 with connected(handle, OutageError) as api:
-                    self._update(api, lambda recorded: edit(recorded, list(map(_to_record, local))))
+                    self._update(api, edit)
 
         map_concurrently(edit_in, self._clusters)
 
     def _take(self, handle: ClusterHandle, expired: KubeObject) -> None:
-        records = _records(expired, handle.region)
-        if previous := _holder_of(expired):
-            records.append({"kind": "probe-pods", "run": previous})
+        records, previous = _inherited_records(expired, handle.region), _holder_of(expired)
         metadata = expired.get("metadata", {"name": LEASE_NAME, "namespace": LEASE_NAMESPACE})
         lease = {
             "apiVersion": "coordination.k8s.io/v1",
@@ -203,10 +180,10 @@ class DisruptionLease:
         return api.update(PATH, lease)
 
 
-def has_lease(handle: ClusterHandle, within: timedelta = timedelta(0)) -> bool:
-    """Return whether a cluster has the Lease, after waiting up to `within` for its API server. Raises OutageError."""
+def read_lease(handle: ClusterHandle, within: timedelta = timedelta(0)) -> KubeObject:
+    """Return a cluster's Lease, or {}, after waiting up to `within` for its API server. Raises OutageError."""
     with connected(handle, OutageError) as api:
-        return bool(_when_available(partial(_read, api), within))
+        return _when_available(partial(_read, api), within)
 
 
 def lease_in_use(api: Cluster) -> str:
@@ -219,12 +196,26 @@ def lease_in_use(api: Cluster) -> str:
     return ""
 
 
-def wait_for_expiry(handle: ClusterHandle) -> KubeObject:
-    """Return the Lease once it has expired; {} if there is none. Raises LeaseHeldError as soon as it is renewed."""
+def rollbacks_in(lease: KubeObject, handle: ClusterHandle, *, expired: bool = False) -> list[Rollback | OutageError]:
+    """Return a Lease's rollbacks, with an error in place of each invalid one. Raises OutageError if it has no list.
+
+    With `expired`, they include the deletion of its holder's pods.
+    """
+    records = _inherited_records(lease, handle.region) if expired else _records(lease, handle.region)
+    return [_from_record(record, handle) for record in records]
+
+
+def deletion_command(handle: ClusterHandle) -> str:
+    """Return the command that drops all the records of a cluster."""
+    return f"kubectl --context {handle.context} -n {LEASE_NAMESPACE} delete lease {LEASE_NAME}"
+
+
+def wait_for_expiry(handle: ClusterHandle, within: timedelta = timedelta(0)) -> KubeObject:
+    """Like `read_lease`, but wait until the Lease has expired. Raises LeaseHeldError as soon as it is renewed."""
+    first = read_lease(handle, within)
+    if not _holder_of(first):
+        return first
     with connected(handle, OutageError) as api:
-        first = _read(api)
-        if not _holder_of(first):
-            return first
         duration = timedelta(seconds=first["spec"].get("leaseDurationSeconds", 0))
         last = poll(partial(_read, api), until=lambda lease: lease != first, within=duration, wait=1)
     if last != first and _holder_of(last):
@@ -264,12 +255,19 @@ def _annotations(lease: KubeObject) -> dict[str, str]:
 
 
 def _records(lease: KubeObject, region: str) -> list[KubeObject]:
-    with _readable(region):
-        return list(json.loads(_annotations(lease).get(ROLLBACKS, "[]")))
+    try:
+        records = json.loads(_annotations(lease).get(ROLLBACKS, "[]"))
+    except ValueError as error:
+        raise _unreadable(region, str(error)) from None
+    if not isinstance(records, list):
+        raise _unreadable(region, "it is not a list")
+    return records
 
 
-def _without(records: list[KubeObject], others: list[KubeObject]) -> list[KubeObject]:
-    return [record for record in records if record not in others]
+def _inherited_records(expired: KubeObject, region: str) -> list[KubeObject]:
+    holder = _holder_of(expired)
+    has_pods = holder and not holder.startswith(HEALER)
+    return _records(expired, region) + ([{"kind": "probe-pods", "run": holder}] if has_pods else [])
 
 
 def _to_record(rollback: Rollback) -> KubeObject:
@@ -277,23 +275,22 @@ def _to_record(rollback: Rollback) -> KubeObject:
     return {key: value for key, value in to_json(rollback).items() if key not in ("region", "kubeconfig", "context")}
 
 
-def _from_record(record: KubeObject, handle: ClusterHandle) -> Rollback:
-    if record["kind"] not in CLUSTER_KINDS:
-        raise ValueError(f"unknown kind {record['kind']}")
-    return from_json(record | {"region": handle.region, "kubeconfig": handle.kubeconfig, "context": handle.context})
-
-
-@contextmanager
-def _readable(region: str) -> Iterator[None]:
+def _from_record(record: KubeObject, handle: ClusterHandle) -> Rollback | OutageError:
     try:
-        yield
-    except (ValueError, TypeError, KeyError) as error:
-        raise OutageError(
-            f"the annotation {ROLLBACKS} cannot be read, so an outage may still be active",
-            where=_describe(region),
-            observed=str(error),
-            remedy='restore the cluster by hand (see "Inject outages" in the manual), then delete the Lease',
-        ) from None
+        if record["kind"] not in CLUSTER_KINDS:
+            return _unreadable(handle.region, f"unknown kind {record['kind']}")
+        return from_json(record | {"region": handle.region, "kubeconfig": handle.kubeconfig, "context": handle.context})
+    except (TypeError, KeyError) as error:
+        return _unreadable(handle.region, str(error))
+
+
+def _unreadable(region: str, reason: str) -> OutageError:
+    return OutageError(
+        f"a record in the annotation {ROLLBACKS} cannot be read, so an outage may still be active",
+        where=_describe(region),
+        observed=reason,
+        remedy='restore the cluster by hand (see "Inject outages" in the manual), then delete the Lease',
+    )
 
 
 def _describe(region: str) -> str:

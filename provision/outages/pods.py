@@ -136,7 +136,8 @@ def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:
     """Delete the pods with a grace period of `grace` seconds, by default their own. Raises `OutageError`."""
     with connected(targets.handle, OutageError) as api:
         for pod in targets.pods:
-            api.delete(f"{pods_path(targets.namespace)}/{pod['metadata']['name']}", grace_seconds=grace)
+            metadata = pod["metadata"]
+            api.delete(f"{pods_path(targets.namespace)}/{metadata['name']}", grace_seconds=grace, uid=metadata["uid"])
 
 
 def wait_for_termination(targets: Sequence[TargetPods]) -> tuple[PodTermination, ...]:

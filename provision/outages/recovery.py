@@ -1,21 +1,49 @@
-"""Roll back what the environment itself has recorded, in Leases and cloud tags. No local journal is needed."""
+"""Roll back what other processes have recorded: in local journals, in Leases and in cloud tags."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import json
+import shlex
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from secrets import token_hex
-from typing import Protocol
+from typing import Protocol, Self
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.concurrency import map_concurrently
+from meshproof.kube.database import list_database_pods
 from meshproof.model.fleet import ClusterHandle, Fleet, OutageMode
+from meshproof.polling import poll
+from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.guard import OutagePlanner
-from meshproof.provision.outages.journal import Rollback, apply_rollback
-from meshproof.provision.outages.lease import DisruptionLease, LeaseHeldError, has_lease, wait_for_expiry
+from meshproof.provision.outages.journal import Journal, Rollback, apply_rollback, from_json, journal_of, to_json
+from meshproof.provision.outages.lease import (
+    HEALER,
+    DisruptionLease,
+    LeaseHeldError,
+    deletion_command,
+    read_lease,
+    rollbacks_in,
+    wait_for_expiry,
+)
+from meshproof.provision.outages.replicas import RestoreReplicas, is_serving, require_named_by_file, wait_until_ready
 
 BOOT_TIMEOUT = timedelta(minutes=5)
 """The wait for an API server after its machines were started."""
+
+READY_TIMEOUT = timedelta(minutes=5)
+"""The wait for all the pods that the rollbacks have brought back."""
+
+CLOUD_KINDS = {
+    "aws-instances": OutageMode.POWER,
+    "aws-network-acl": OutageMode.ISOLATION,
+    "azure-peerings": OutageMode.ISOLATION,
+    "azure-vms": OutageMode.POWER,
+}
+"""Tags record these rollbacks too. Unlike a journal, they show whether another machine has applied one since."""
 
 
 class CloudOutages(Protocol):
@@ -41,62 +69,195 @@ def cloud_outages(fleet: Fleet) -> CloudOutages:
     return AzureOutages(fleet.plan, fleet.cloud_account.id)
 
 
+@dataclass(frozen=True)
+class _Record:
+    """A rollback, the function that removes it from where it is stored, and the command with which a user does that."""
+
+    rollback: Rollback
+    forget: Callable[[], object]
+    drop_command: str
+
+
 class Recovery:
-    """Rolls back as much as it can.
+    """Rolls back as much as it can. At the end of its `with` block, it waits for the pods and removes the records.
+
+    Args:
+        fleet: the environment, which limits what a record may name. None if only this user's journals are read.
+        dry_run: only describe the actions.
+        report: called with a line for each action.
 
     Attributes:
-        healed: a line for each action.
+        healed: those lines.
         errors: what is left, or could not be examined.
     """
 
-    def __init__(self) -> None:
+    def __init__(
+        self, fleet: Fleet | None, *, dry_run: bool = False, report: Callable[[str], None] = lambda _line: None
+    ) -> None:
         self.healed: list[str] = []
         self.errors: list[OutageError] = []
+        self._fleet = fleet
+        self._dry_run = dry_run
+        self._report = report
+        self._applied: list[_Record] = []
+        self._in_tags: list[_Record] = []
+        self._leases = ExitStack()
+
+    def __enter__(self) -> Self:
+        """Return this object."""
+        return self
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        """Wait only now, because the pods of one region may need those of another. Then release the Leases."""
+        with self._leases:
+            if error_type is None and not self._dry_run:
+                self._forget_restored()
 
     @contextmanager
-    def attempt(self) -> Iterator[None]:
+    def attempt(self, drop_command: str = "") -> Iterator[None]:
         """Record an OutageError of the block, and go on."""
         try:
             yield
         except OutageError as error:
+            if drop_command:
+                error.remedy = "; ".join(filter(None, (error.remedy, f"to drop the record instead: {drop_command}")))
             self.errors.append(error)
+
+    def heal_journal(self, journal: Journal) -> None:
+        """Apply the rollbacks of a journal, unless another live process owns it."""
+        with self.attempt():
+            if (entry := journal.read_inactive()) is None:
+                return
+            self._add_line(str(entry))
+            if not entry.rollbacks and not self._dry_run:
+                journal.forget(())
+            drop = f"rm {shlex.quote(str(journal.path))}"
+            account = self._fleet.cloud_account if self._fleet else None
+            for rollback in entry.rollbacks:
+                record = _Record(self._with_own_credentials(rollback), partial(journal.forget, [rollback]), drop)
+                if rollback.kind not in CLOUD_KINDS:
+                    self._apply(record)
+                elif account and CLOUD_KINDS[rollback.kind] in account.outage_modes:
+                    self._in_tags.append(record)
+                else:
+                    what = "a cloud outage is rolled back by its tags, which needs the file that allowed it"
+                    self.errors.append(OutageError(what, where=rollback.region, remedy="run `meshproof heal FILE`"))
 
     def heal_environment(self, fleet: Fleet) -> None:
         """Roll back the clusters and the cloud, unless a reachable cluster shows that a run is still active."""
-        found = map_concurrently(has_lease, fleet.clusters, catch=OutageError)
-        self._heal_clusters([handle for handle, result in found if result is True])
+        unreachable = self._heal_clusters(fleet.clusters, within=timedelta(0))
         if any(isinstance(error, LeaseHeldError) for error in self.errors):
             return
         self.heal_cloud(fleet)
-        booting = fleet.cloud_account is not None and bool(self.healed)  # also if a local journal started the machines
-        unreachable = [handle for handle, result in found if isinstance(result, OutageError)]
-        read_again = partial(has_lease, within=BOOT_TIMEOUT if booting else timedelta(0))
-        found = map_concurrently(read_again, unreachable, catch=OutageError)
-        self.errors += [result for _, result in found if isinstance(result, OutageError)]
-        self._heal_clusters([handle for handle, result in found if result is True])
+        booting = (fleet.cloud_account or fleet.provider == "lab") and self.healed and not self._dry_run
+        self.errors += self._heal_clusters(list(unreachable), BOOT_TIMEOUT if booting else timedelta(0)).values()
 
     def heal_cloud(self, fleet: Fleet) -> None:
         """Apply the rollbacks in cloud tags."""
+        earlier_errors = len(self.errors)
         for mode in sorted(fleet.cloud_account.outage_modes) if fleet.cloud_account else ():
             for region in fleet.plan.regions:
                 with self.attempt():
                     for rollback in cloud_outages(fleet).recorded_rollbacks(mode, region.name):
-                        self.healed.append(apply_rollback(rollback))
+                        self._roll_back(rollback)
+        if len(self.errors) == earlier_errors:
+            self._applied += self._in_tags
 
-    def _heal_clusters(self, clusters: list[ClusterHandle]) -> None:
-        """Heal the clusters one by one, so that a Lease that cannot be taken does not keep another region down."""
-        results = map_concurrently(wait_for_expiry, clusters, catch=OutageError)
-        errors = [result for _, result in results if isinstance(result, OutageError)]
-        if held := [error for error in errors if isinstance(error, LeaseHeldError)]:
+    def heal_lease(self, lease: DisruptionLease, handle: ClusterHandle) -> None:
+        """Apply the rollbacks in one cluster's Lease, which the caller holds."""
+        with self.attempt():
+            self._apply_all(lease.pending(handle), lease, handle)
+
+    def require_database(self, fleet: Fleet) -> None:
+        """Add an error for each region whose database pods are not all Ready. A deleted pod leaves no record."""
+        wait = partial(_wait_for_database, fleet, within=READY_TIMEOUT if self.healed else timedelta(0))
+        self.errors += (error for _, error in map_concurrently(wait, fleet.clusters, catch=OutageError) if error)
+
+    def _with_own_credentials(self, rollback: Rollback) -> Rollback:
+        """The kubeconfig of the run that wrote a journal may have expired, or have been revoked."""
+        fields = to_json(rollback)
+        for handle in self._fleet.clusters if self._fleet else ():
+            if (handle.region, handle.context) == (rollback.region, fields.get("context")):
+                return from_json(fields | {"kubeconfig": handle.kubeconfig})
+        return rollback
+
+    def _heal_clusters(self, clusters: Sequence[ClusterHandle], within: timedelta) -> dict[ClusterHandle, OutageError]:
+        """Heal the clusters that answer, each by itself, and return the errors of the others."""
+        results = map_concurrently(partial(wait_for_expiry, within=within), clusters, catch=OutageError)
+        errors = {handle: result for handle, result in results if isinstance(result, OutageError)}
+        if held := [error for error in errors.values() if isinstance(error, LeaseHeldError)]:
             self.errors.append(held[0])
-            return
-        self.errors += errors
+            return {}
         for handle, expired in results:
-            if isinstance(expired, OutageError):
-                continue
-            lease = DisruptionLease([handle], holder=f"heal-{token_hex(3)}")
-            with self.attempt(), lease.taken_over([(handle, expired)]):
-                self.healed += lease.roll_back()
+            if expired and not isinstance(expired, OutageError):
+                lease = DisruptionLease([handle], holder=f"{HEALER}{token_hex(3)}")
+                with self.attempt():
+                    if not self._dry_run:
+                        self._leases.enter_context(lease.taken_over([(handle, expired)]))
+                    self._apply_all(rollbacks_in(expired, handle, expired=True), lease, handle)
+        return errors
+
+    def _apply_all(
+        self, found: Iterable[Rollback | OutageError], lease: DisruptionLease, handle: ClusterHandle
+    ) -> None:
+        for each in found:
+            if isinstance(each, OutageError):
+                self.errors.append(each)
+            else:
+                self._apply(_Record(each, partial(lease.forget, [each]), deletion_command(handle)))
+
+    def _apply(self, record: _Record) -> None:
+        with self.attempt(record.drop_command):
+            if all(each.rollback != record.rollback for each in self._applied):  # a journal repeats the Lease
+                self._roll_back(record.rollback)
+            self._applied.append(record)
+
+    def _roll_back(self, rollback: Rollback) -> None:
+        # The other kinds act only on objects that have the label, annotation or tag of their outage.
+        if self._fleet and isinstance(rollback, RestoreReplicas):
+            require_named_by_file(self._fleet, rollback)
+        self._add_line(_preview(rollback) if self._dry_run else apply_rollback(rollback))
+
+    def _add_line(self, line: str) -> None:
+        self.healed.append(line)
+        self._report(line)
+
+    def _forget_restored(self) -> None:
+        """A record stays until its pods are back, so that a second attempt cannot take its absence for success."""
+        deadline = time.monotonic() + READY_TIMEOUT.total_seconds()
+        for record in self._applied:
+            with self.attempt(record.drop_command):
+                if isinstance(record.rollback, RestoreReplicas):
+                    wait_until_ready(record.rollback, timedelta(seconds=max(0, deadline - time.monotonic())))
+                record.forget()
+
+
+def _preview(rollback: Rollback) -> str:
+    if isinstance(rollback, RestoreReplicas):
+        return rollback.preview()
+    fields = {key: value for key, value in to_json(rollback).items() if key not in ("kubeconfig", "context")}
+    return f"{fields.pop('region', '')}: would roll back {fields.pop('kind')} {json.dumps(fields)}"
+
+
+def _wait_for_database(fleet: Fleet, handle: ClusterHandle, *, within: timedelta) -> None:
+    database = database_of(fleet.plan)
+    planned = database.replicas_in(handle.region)
+    with connected(handle, OutageError) as api:
+        ready = poll(
+            lambda: sum(map(is_serving, list_database_pods(api, database))), until=lambda n: n >= planned, within=within
+        )
+    if ready < planned:
+        raise OutageError(
+            f"{ready} of {planned} database pods are Ready, and nothing is left to roll back",
+            where=handle.region,
+            remedy=f"kubectl --context {handle.context} -n {database.namespace(handle.region)} get statefulsets,pods",
+        )
+
+
+def recorded_outages(fleet: Fleet) -> list[str]:
+    """Return the regions whose Lease has rollbacks, as far as the Leases can be read. Nothing is changed."""
+    found = map_concurrently(lambda each: rollbacks_in(read_lease(each), each), fleet.clusters, catch=OutageError)
+    return [handle.region for handle, rollbacks in found if rollbacks and not isinstance(rollbacks, OutageError)]
 
 
 @contextmanager
@@ -107,13 +268,24 @@ def exclusive_disruption(fleet: Fleet, holder: str) -> Iterator[None]:
         OutageError: another run is active, or something could not be rolled back.
     """
     lease = DisruptionLease(fleet.clusters, holder)
-    with lease.held():
-        lease.roll_back()
-        recovery = Recovery()
-        recovery.heal_cloud(fleet)
+
+    def roll_back(*, of_earlier_runs: bool) -> None:
+        with Recovery(fleet) as recovery:
+            if of_earlier_runs:
+                recovery.heal_journal(journal_of(fleet))
+                recovery.heal_cloud(fleet)
+            else:
+                with recovery.attempt():
+                    journal_of(fleet).heal_abandoned()  # that of a worker that has crashed
+            for handle in fleet.clusters:
+                recovery.heal_lease(lease, handle)
         if recovery.errors:
-            raise recovery.errors[0]
+            observed = "; ".join(map(str, recovery.errors))
+            raise OutageError("an outage may still be active", observed=observed, remedy="run `meshproof heal FILE`")
+
+    with lease.held():
+        roll_back(of_earlier_runs=True)
         try:
             yield
         finally:
-            lease.roll_back()
+            roll_back(of_earlier_runs=False)

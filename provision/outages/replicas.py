@@ -3,15 +3,26 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import ClassVar
+from http import HTTPStatus
+from itertools import product
+from typing import ClassVar, TypeVar
 
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError
+from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.kube.objects import uid_of
+from meshproof.kube.reconcilers import require_no_reconciler
+from meshproof.model.disruption import CONTROL_PLANES, TIGERA_OPERATOR
 from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.model.plan import DatabasePlan
+from meshproof.model.preconditions import Established
 from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.incluster import python_container
-from meshproof.provision.outages import OutageError, jobs
+from meshproof.provision.outages import OutageError, establishing, jobs
+
+T = TypeVar("T")
 
 DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
 
@@ -26,6 +37,9 @@ class RestoreReplicas:
 
     Attributes:
         resource: `DEPLOYMENTS` or `STATEFUL_SETS`.
+        replicas: the count before the outage.
+        uid: the workload's metadata.uid.
+        generation: its metadata.generation before the outage. Scaling it to zero adds one.
         timer: the Job, in `timer_namespace`, that restores the replicas if the runner is lost; "" for none.
     """
 
@@ -38,6 +52,8 @@ class RestoreReplicas:
     resource: str
     name: str
     replicas: int
+    uid: str
+    generation: int
     timer: str = ""
     timer_namespace: str = ""
 
@@ -50,16 +66,85 @@ class RestoreReplicas:
         """Name the workload and its namespace."""
         return f"{self.resource}/{self.name} in namespace {self.namespace}"
 
+    @property
+    def handle(self) -> ClusterHandle:
+        """The region's cluster."""
+        return ClusterHandle(self.region, self.kubeconfig, self.context)
+
+    def preview(self) -> str:
+        """Describe what `apply` would do, or raise its OutageError. Nothing is changed."""
+        with connected(self.handle, OutageError) as api:
+            actual = self._read(api)["spec"]["replicas"]
+        state = f"has {actual} replicas" if actual else f"would be scaled back to {self.replicas}"
+        return f"{self.region}: {self} {state}"
+
     def apply(self) -> str:
-        """Restore the replicas if the workload is still at zero, and delete the timer. Raises OutageError."""
-        subject = f"{self.region}: {self}"
-        with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
-            actual = replicas_of(api, self.path)
-            if not actual:
-                scale(api, self.path, self.replicas)
+        """Restore the replicas if the workload is as the outage left it, and delete the timer. Raises OutageError."""
+
+        def restore() -> str:
+            current = self._read(api)
+            if actual := current["spec"]["replicas"]:
+                return f"has {actual} replicas"
+            _scale(api, self.path, current, self.replicas)
+            return f"scaled back to {self.replicas}"
+
+        with connected(self.handle, OutageError) as api:
+            state = _despite_conflicts(restore)
             if self.timer:
                 jobs.delete_job(api, self.timer_namespace, self.timer)
-        return f"{subject} has {actual} replicas" if actual else f"{subject} scaled back to {self.replicas}"
+        return f"{self.region}: {self} {state}"
+
+    def _read(self, api: Cluster) -> KubeObject:
+        """Return the workload. Raises OutageError if it is gone, or is at zero by anything but this outage."""
+        change = "it has been deleted"
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            current = api.get(self.path)
+            change = self.change_of(current, scaled_down=True)
+            if current["spec"]["replicas"] or not change:
+                return current
+        raise OutageError(
+            "the workload is not as the outage left it, so it was not scaled back",
+            where=f"{self.region}: {self}",
+            observed=change,
+            remedy=f"if it should run: kubectl --context {self.context} -n {self.namespace} "
+            f"scale {self.resource} {self.name} --replicas={self.replicas}",
+        )
+
+    def change_of(self, current: KubeObject, *, scaled_down: bool) -> str:
+        """Describe what others have done to the workload before or, with `scaled_down`, after the outage's change."""
+        generation, replicas = (self.generation + 1, 0) if scaled_down else (self.generation, self.replicas)
+        if current["metadata"]["uid"] != self.uid:
+            return "it has been deleted and created again"
+        if current["spec"]["replicas"] != replicas:
+            return f"it has been scaled from {replicas} to {current['spec']['replicas']} replicas"
+        if current["metadata"]["generation"] != generation:
+            return f"it has been edited or scaled (generation {current['metadata']['generation']}, not {generation})"
+        return ""
+
+
+def require_named_by_file(fleet: Fleet, workload: RestoreReplicas) -> None:
+    """Raise OutageError unless an outage of this environment could have scaled the workload from that count."""
+    plan, region = fleet.plan, workload.region
+    database = database_of(plan)
+    if workload.resource == STATEFUL_SETS:
+        named = workload.replicas <= database.replicas_in(region) and _is_database(database, workload)
+    else:
+        deployments = {database.operator_in(region), (plan.dns.namespace, plan.dns.deployment), TIGERA_OPERATOR}
+        deployments.update(product(mesh_namespaces(plan, region), CONTROL_PLANES.values()))
+        named = workload.resource == DEPLOYMENTS and (workload.namespace, workload.name) in deployments
+    if not named or workload.replicas < 1:
+        raise OutageError(
+            f"the environment file does not name this workload with {workload.replicas} replicas; it was not scaled",
+            where=f"{region}: {workload}",
+            expected="the database with at most its planned replicas, its operator, DNS or the mesh control plane",
+        )
+
+
+def _is_database(database: DatabasePlan, workload: RestoreReplicas) -> bool:
+    if workload.namespace != database.namespace(workload.region):
+        return False
+    with connected(workload.handle, OutageError) as api:
+        return database.service == workload.name or database.service == api.get(workload.path)["spec"]["serviceName"]
 
 
 def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:
@@ -69,9 +154,9 @@ def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:
     return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.outage_namespace)
 
 
-def timer_template(fleet: Fleet, name: str, path: str, replicas: int, delay: timedelta) -> KubeObject:
-    """Build the template of the pod that scales the workload at an API path back after `delay`."""
-    program = (fleet.probe_image, "scale_timer", f"{path}/scale")
+def timer_template(fleet: Fleet, name: str, path: str, *arguments: object) -> KubeObject:
+    """Build the template of the pod that runs `scale_timer` for the workload at an API path."""
+    program = (fleet.probe_image, "scale_timer", path)
     return jobs.pod_template(
         fleet,
         name,
@@ -79,7 +164,7 @@ def timer_template(fleet: Fleet, name: str, path: str, replicas: int, delay: tim
         restartPolicy="OnFailure",
         terminationGracePeriodSeconds=1,
         initContainers=[python_container("check", *program)],
-        containers=[python_container("timer", *program, str(replicas), str(delay.total_seconds()))],
+        containers=[python_container("timer", *program, *map(str, arguments))],
     )
 
 
@@ -91,7 +176,8 @@ def start_timer(fleet: Fleet, workload: RestoreReplicas, delay: timedelta) -> No
     """
     if not workload.timer:
         return
-    template = timer_template(fleet, workload.timer, workload.path, workload.replicas, delay)
+    arguments = (delay.total_seconds(), workload.replicas, workload.uid, workload.generation + 1)
+    template = timer_template(fleet, workload.timer, workload.path, *arguments)
     remedy = "apply the output of `meshproof rbac FILE --disruption`, or set outages.timer: false"
     with connected(fleet.cluster(workload.region), OutageError) as api:
         try:
@@ -111,8 +197,10 @@ def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name
     Raises:
         OutageError: the count is zero, or an API request failed.
     """
-    with connected(handle, OutageError) as api:
-        replicas = replicas_of(api, workload_path(namespace, resource, name))
+    with connected(handle, OutageError) as api, establishing(f"{handle.region}: {namespace}"):
+        current = api.get(workload_path(namespace, resource, name))
+        replicas = int(current["spec"]["replicas"])
+        uid, generation = uid_of(current), int(current["metadata"]["generation"])
     workload = RestoreReplicas(
         region=handle.region,
         kubeconfig=handle.kubeconfig,
@@ -121,6 +209,8 @@ def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name
         resource=resource,
         name=name,
         replicas=replicas,
+        uid=uid,
+        generation=generation,
     )
     if not replicas:
         raise OutageError(
@@ -145,48 +235,70 @@ def require_timers(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
 
 
 def verify_scaling(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
-    """Raise OutageError unless each rollback passes a dry run, and would restore the count that the owner last set."""
+    """Raise OutageError unless `heal` would accept each rollback, and it passes a dry run."""
     for workload in workloads:
-        with connected(fleet.cluster(workload.region), OutageError) as api:
+        require_named_by_file(fleet, workload)
+        with connected(workload.handle, OutageError) as api:
             current = api.get(f"{workload.path}/scale")
-            if (actual := current["spec"].get("replicas", 0)) not in (0, workload.replicas):  # 0: a paused operator
-                raise OutageError(
-                    "no fault was injected: the workload has just been scaled",
-                    where=f"{workload.region}: {workload}",
-                    observed=f"from {workload.replicas} to {actual} replicas",
-                )
-            current["metadata"].pop("resourceVersion", None)
+            del current["metadata"]["resourceVersion"]
             api.update(f"{workload.path}/scale", {**current, "spec": {"replicas": workload.replicas}}, dryRun="All")
 
 
-def wait_until_ready(handle: ClusterHandle, workload: RestoreReplicas) -> None:
+def require_undisturbed(
+    fleet: Fleet, workload: RestoreReplicas, *, scaled_down: bool = False, operator_paused: bool = False
+) -> Established:
+    """Establish that nobody has changed a workload since the planning, and that nothing will scale it back.
+
+    Raises:
+        OutageError: that is false or unknown.
+    """
+    with connected(workload.handle, OutageError) as api, establishing(f"{workload.region}: {workload.namespace}"):
+        return require_no_reconciler(
+            f"{workload.resource}/{workload.name} in {workload.region}",
+            _read_unchanged(api, workload, scaled_down=scaled_down),
+            suspended=fleet.plan.outages.suspended,
+            operator_paused=operator_paused,
+        )
+
+
+def _read_unchanged(api: Cluster, workload: RestoreReplicas, *, scaled_down: bool) -> KubeObject:
+    current = api.get(workload.path)
+    if change := workload.change_of(current, scaled_down=scaled_down):
+        where = f"{workload.region}: {workload}"
+        raise OutageError("something else has just changed the workload", where=where, observed=change)
+    return current
+
+
+def scale_down(workload: RestoreReplicas) -> None:
+    """Scale a journaled workload to zero, unless it has changed since the planning. Raises OutageError."""
+    with connected(workload.handle, OutageError) as api:
+        _despite_conflicts(lambda: _scale(api, workload.path, _read_unchanged(api, workload, scaled_down=False), 0))
+        _read_unchanged(api, workload, scaled_down=True)
+
+
+def scale_to_zero(workload: RestoreReplicas) -> None:
+    """Call `scale_down`, and wait until the workload's pods have stopped. Raises OutageError."""
+    scale_down(workload)
+    _wait(workload, "deleted", lambda pods: all(map(has_stopped, pods)), SCALE_DOWN_TIMEOUT)
+
+
+def wait_until_ready(workload: RestoreReplicas, within: timedelta = SCALE_UP_TIMEOUT) -> None:
     """Wait until all replicas of a restored workload are Ready. Raises OutageError."""
-    _wait(handle, workload, "Ready", lambda pods: sum(map(_is_ready, pods)) >= workload.replicas, SCALE_UP_TIMEOUT)
-
-
-def scale_to_zero(handle: ClusterHandle, workload: RestoreReplicas) -> None:
-    """Scale a journaled workload to zero and wait until its pods have stopped. Raises OutageError."""
-    with connected(handle, OutageError) as api:
-        scale(api, workload.path, 0)
-    _wait(handle, workload, "deleted", lambda pods: all(map(has_stopped, pods)), SCALE_DOWN_TIMEOUT)
+    _wait(workload, "Ready", lambda pods: sum(map(is_serving, pods)) >= workload.replicas, within)
 
 
 def _wait(
-    handle: ClusterHandle,
-    workload: RestoreReplicas,
-    state: str,
-    condition: Callable[[list[KubeObject]], bool],
-    timeout: timedelta,
+    workload: RestoreReplicas, state: str, condition: Callable[[list[KubeObject]], bool], timeout: timedelta
 ) -> None:
-    with connected(handle, OutageError) as api:
-        selector = selector_of(api, workload.path)
+    with connected(workload.handle, OutageError) as api:
+        selector = api.get(f"{workload.path}/scale")["status"]["selector"]
         pods = poll(lambda: list_pods(api, workload.namespace, selector)[0], until=condition, within=timeout)
     if not condition(pods):
         raise OutageError(
             f"the workload's pods were not {state} in time",
             where=f"{workload.region}: {workload}",
-            expected=f"{state} within {timeout.total_seconds():g} s",
-            observed=f"{len(pods)} pods, {sum(map(_is_ready, pods))} of them ready",
+            expected=f"{workload.replicas} pods {state} within {timeout.total_seconds():.0f} s",
+            observed=f"{len(pods)} pods, {sum(map(is_serving, pods))} of them Ready",
         )
 
 
@@ -195,40 +307,26 @@ def has_stopped(pod: KubeObject) -> bool:
     return pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
 
 
-def _is_ready(pod: KubeObject) -> bool:
+def is_serving(pod: KubeObject) -> bool:
+    """Return whether a pod is Ready and is not being deleted."""
     conditions = {each["type"]: each["status"] for each in pod.get("status", {}).get("conditions") or ()}
     return conditions.get("Ready") == "True" and not pod["metadata"].get("deletionTimestamp")
 
 
-def replicas_of(api: Cluster, path: str) -> int:
-    """Return the desired replica count of the workload at an API path. Raises ApiError."""
-    return int(api.get(f"{path}/scale")["spec"].get("replicas", 0))
+def _scale(api: Cluster, path: str, current: KubeObject, replicas: int) -> None:
+    """Set a workload's replicas. The API server answers 409 if it has changed since `current` was read."""
+    metadata = {key: current["metadata"][key] for key in ("name", "namespace", "resourceVersion")}
+    scale = {"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": metadata, "spec": {"replicas": replicas}}
+    api.update(f"{path}/scale", scale)
 
 
-def scale(api: Cluster, path: str, replicas: int) -> None:
-    """Set the replica count of the workload at an API path, and read it back.
+def _despite_conflicts(change: Callable[[], T]) -> T:
+    """Repeat a read and a conditional write. A controller's status update also causes a conflict."""
 
-    Raises:
-        ApiError: a request failed.
-        OutageError: another controller changed the replicas back.
-    """
-    current = api.get(f"{path}/scale")
-    current["metadata"].pop("resourceVersion", None)  # unconditional: status updates would cause conflicts
-    api.update(f"{path}/scale", {**current, "spec": {"replicas": replicas}})
-    actual = replicas_of(api, path)
-    if actual != replicas:
-        raise OutageError(
-            "another controller scales this workload",
-            where=f"{api.region}: {path}",
-            expected=f"{replicas} replicas",
-            observed=f"{actual}",
-            cause="an operator or autoscaler that owns it",
-        )
+    def is_conflict(error: BaseException) -> bool:
+        return isinstance(error, ApiError) and error.status == HTTPStatus.CONFLICT
 
-
-def selector_of(api: Cluster, path: str) -> str:
-    """Return the pod label selector of the workload at an API path. Raises ApiError."""
-    return str(api.get(f"{path}/scale")["status"]["selector"])
+    return poll(change, until=lambda _: True, within=SCALE_DOWN_TIMEOUT, transient=is_conflict)
 
 
 def list_pods(api: Cluster, namespace: str, selector: str) -> tuple[list[KubeObject], str]:

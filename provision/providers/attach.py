@@ -32,9 +32,7 @@ from meshproof.provision.identity import (
     require_distinct_clusters,
     server_versions,
 )
-from meshproof.provision.outages.cloud import heal_before_attaching
 from meshproof.provision.outages.guard import GuardedOutages
-from meshproof.provision.outages.journal import journal_of
 from meshproof.provision.outages.kubernetes import KubernetesOutages, with_verified_pods
 from meshproof.provision.outages.recovery import cloud_outages
 from meshproof.provision.ssh_command import node_command
@@ -66,10 +64,7 @@ class AttachProvider:
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """End the cloud outages of a killed run, which could make a cluster unreachable, then `connect`."""
-        if environment.outages.cloud:
-            handles = cluster_handles(environment)
-            heal_before_attaching(journal_of(Fleet(environment.plan(), self.name, handles, frozenset())), handles)
+        """See `connect`."""
         return self.connect(environment, progress)
 
     def connect(self, environment: Environment, progress: Progress) -> Fleet:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from meshproof.model.fleet import Capability, Fleet, VantageKind, VantagePoint
 from meshproof.provision.errors import CompoundError, ProvisionError
-from meshproof.provision.outages.cloud import heal_before_attaching
 from meshproof.provision.pipeline import Pipeline
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.providers.attach import AttachProvider
@@ -45,7 +44,6 @@ class ProvisioningProvider(AttachProvider):
             try:
                 if not run.ready:
                     pipeline.up(run)
-                heal_before_attaching(pipeline.journal, pipeline.handles)
                 fleet = super().up(pipeline.attached(), folder=folder, progress=progress, needs=needs)
             except ProvisionError as error:
                 try:

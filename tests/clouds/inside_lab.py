@@ -129,7 +129,8 @@ def test_aws_power(design, tmp_path):
     with on_aws(design | NO_DATABASE, file) as ec2:
         assert python("-c", STOP_REGION_AND_CRASH, file) == -signal.SIGKILL
         assert not succeeds("us-east-2-node-1", "true")
-        assert "NET-POD-002" in verify(file, "--requirement=NET-POD-002")  # heals first
+        assert python("-m", "meshproof", "heal", file) == 0
+        assert "NET-POD-002" in verify(file, "--requirement=NET-POD-002")
         assert not ec2.stopped()
 
 

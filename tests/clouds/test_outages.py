@@ -20,7 +20,9 @@ POWER, ISOLATION = OutageMode.POWER, OutageMode.ISOLATION
 
 
 @pytest.fixture
-def fleet(site, no_quota_checks):
+def fleet(site, no_quota_checks, monkeypatch):
+    monkeypatch.setattr(recovery, "wait_for_expiry", lambda *_, **__: {})  # the doubles run no Kubernetes
+    monkeypatch.setattr(recovery.Recovery, "require_database", lambda *_: None)
     site.edit("regions", 0, "node_count", to=2)
     site.provision("up")
     site.double.grant("outages")
@@ -138,7 +140,6 @@ def test_heal_needs_only_the_tags(site, fleet, mode, monkeypatch, tmp_path):
     region = names(fleet)[0]
     site.killed(partial(outages_of(fleet).begin, OutageRequest(mode, (region,))), after=99)  # it exits without healing
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "another-machine"))
-    monkeypatch.setattr(recovery, "has_lease", lambda *_, **__: False)  # the doubles run no Kubernetes
     site.double.faults = [ApiFault("StartInstances|DeleteNetworkAclEntry|/start|PUT ", "OperationNotAllowed")]
     assert main(["heal", str(site.file)]) != 0
     assert site.double.stopped() or site.double.cut_pairs()

@@ -9,7 +9,7 @@ from typing import Generic, TypeAlias, TypeVar
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.indicator import Indicator, Kind, Window
-from meshproof.model.facts import PodSample, RangeSample
+from meshproof.model.facts import PodSample, RangeSample, ReplicationCount
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
 
@@ -111,8 +111,14 @@ def _sum(gauge: str, snapshot: _Snapshot[RangeSample]) -> int | None:
 
 
 def _leaderless(snapshot: _Snapshot[RangeSample]) -> int | None:
-    """An idle range with an epoch-based lease is quiescent, and may elect a leader only when it gets a request."""
-    nodes = _majority(snapshot)
+    return count_leaderless(_majority(snapshot))
+
+
+def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | None:
+    """Return the ranges without a leader, given the gauges of all live nodes; None if one is absent.
+
+    An idle range with an epoch-based lease is quiescent, and may elect a leader only when it gets a request.
+    """
     if not nodes or any(each.ranges is None or each.leaders is None for each in nodes):
         return None
     ranges = sum(each.ranges or 0 for each in nodes)

@@ -4,23 +4,24 @@ from pathlib import Path
 
 import click
 
-from meshproof.model.fleet import Fleet
+from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.errors import CompoundError
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import journals, journals_of, known_environments, run_journals_of
-from meshproof.provision.outages.recovery import Recovery
+from meshproof.provision.outages.recovery import READY_TIMEOUT, Recovery
 from meshproof.provision.progress import NoProgress
 
 
 @click.command()
 @click.argument("name", required=False, metavar="FILE|NAME")
 @click.option("--list", "list_only", is_flag=True, help="Only list the environments with an outage in a local journal.")
-def heal(name: str | None, list_only: bool) -> None:
+@click.option("--dry-run", is_flag=True, help="Print what would be rolled back, and change nothing.")
+def heal(name: str | None, list_only: bool, dry_run: bool) -> None:
     """Undo the outages and delete the probe pods that a killed run left behind.
 
     With the environment FILE, this works on any machine. With the NAME of an environment or lab, it reads only this
-    machine's journals. The exit code is 0 only if nothing is left.
+    machine's journals. The exit code is 0 only if nothing is left and the pods are Ready.
     """
     if list_only and name is not None:
         raise click.UsageError(f"--list reads only this machine's journals, and cannot examine {name}.")
@@ -34,25 +35,34 @@ def heal(name: str | None, list_only: bool) -> None:
     if fleet is None and name not in (known := known_environments()):
         what = f"no run of {name} is known on this machine{did_you_mean(name, known)}"
         raise OutageError(what, remedy="to examine the environment itself, run `meshproof heal FILE`")
-    recovery = Recovery()
-    for journal in journals_of(name):  # first, because they need not wait for the Lease to expire
-        with recovery.attempt():
-            recovery.healed += journal.heal()
-    if fleet:
-        recovery.heal_environment(fleet)
-    for journal in run_journals_of(name):
-        with recovery.attempt():
-            recovery.healed += journal.heal_abandoned()
-    for line in recovery.healed:
-        click.echo(line)
+    recovery = _recover(name, fleet, dry_run=dry_run)
     if recovery.errors:
         raise CompoundError(f"{name} may still have an outage", recovery.errors)
-    if not recovery.healed:
+    if recovery.healed:
+        click.echo(f"{name}: nothing was changed (dry run)" if dry_run else f"{name}: healed")
+    else:
         click.echo(f"{name}: no outage was left behind")
         if fleet is None:
             click.echo("Only this machine's journals were read. `meshproof heal FILE` examines the clusters.", err=True)
     for outage in open_outages():
         click.echo(f"warning: {outage}", err=True)
+
+
+def _recover(name: str, fleet: Fleet | None, *, dry_run: bool) -> Recovery:
+    with Recovery(fleet, dry_run=dry_run, report=click.echo) as recovery:
+        for journal in journals_of(name):  # first, because they need not wait for the Lease to expire
+            recovery.heal_journal(journal)
+        if fleet:
+            recovery.heal_environment(fleet)
+        for journal in run_journals_of(name):
+            with recovery.attempt():
+                if (entry := journal.read()) and not entry.has_other_live_owner:
+                    recovery.heal_journal(journal)
+        if recovery.healed and not dry_run:
+            click.echo(f"Waiting up to {READY_TIMEOUT.total_seconds():g} s for any pods to become Ready.", err=True)
+    if fleet and Capability.DATABASE_WORKLOAD in fleet.capabilities and not (dry_run or recovery.errors):
+        recovery.require_database(fleet)
+    return recovery
 
 
 def _fleet_of(file: Path) -> Fleet:

@@ -1,9 +1,10 @@
 """`meshproof outage plan`: describe the outages of a run for a change request, without injecting any."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from secrets import token_hex
 from textwrap import indent
@@ -12,6 +13,7 @@ import click
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
+from meshproof.analysis.survival.headroom import require_headroom
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES, describe_impact, missing_acceptance, predict_impact
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.cli.coverage import disruptive_checks
@@ -22,22 +24,26 @@ from meshproof.gathering.live import journal_probes
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.disruption import DELETE_DATABASE_POD, RECREATED
-from meshproof.model.facts import Database, Gap, Impact
+from meshproof.model.disruption import DATABASE_CAN_REJOIN, DELETE_DATABASE_POD, RECREATED, STOP_DNS
+from meshproof.model.facts import Database, DatabasePod, Gap, Impact, NodeLoad
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.preconditions import Established
+from meshproof.model.plan import Plan
+from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.probes.database.factory import open_database
+from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.observers.formation.workloads import all_database_pods
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest
-from meshproof.provision.outages.components import component_ttl
+from meshproof.provision.outages.components import component_ttl, plan_scale_down
 from meshproof.provision.outages.guard import Guard
 from meshproof.provision.outages.lease import DisruptionLease
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.reporting.html.outages import TITLES
+from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy
 from meshproof.scenarios.survival.experiments import (
     Experiment,
     FaultDurations,
@@ -80,7 +86,7 @@ def plan(
     requirement: tuple[str, ...],
     accept_quorum_loss: tuple[str, ...],
 ) -> int:
-    """Print all that a run with the same options would disrupt: targets, duration, impact and rollback.
+    """Print all that a run with the same options would disrupt: targets, impact, rollback and why it is safe.
 
     Nothing is disrupted. Temporary probe pods read the replica placement. Exits with 1 if an outage could be refused.
     """
@@ -105,7 +111,7 @@ def plan(
         "",
         *(f"WARNING: {remark}." for remark in (coverage_remarks(fleet.plan) if experiments else ())),
         "The primary region is that of your databases, or else the one that leads the temporary test database.",
-        "They run one at a time. Just before each, the database's health, the impact and the rollback are checked.",
+        "They run one at a time. Just before each, all of this is established again.",
         f"If the run is killed, `meshproof heal {file}` rolls back, on any machine.",
     ]
     click.echo(redact("\n".join(lines)))
@@ -123,6 +129,15 @@ def _needed_experiments(fleet: Fleet, selection: OutageSelection, checks: Iterab
     return [each for each in possible if each in needed]
 
 
+@dataclass(frozen=True)
+class DatabaseState:
+    """What the preconditions read from the database. `health` is the error if that or the load is not established."""
+
+    placement: Database
+    health: Established | PreconditionError
+    loads: Sequence[NodeLoad] = ()
+
+
 class PlanWriter:
     """Describes disruptions. `refused` tells whether a run could refuse one of those described so far."""
 
@@ -133,18 +148,22 @@ class PlanWriter:
         self._accepted = accepted
 
     @cached_property
-    def _database(self) -> Database:
-        return read_placement(self._fleet)
+    def _state(self) -> DatabaseState:
+        return read_state(self._fleet)
 
     def describe_outage(self, experiment: Experiment) -> Iterator[str]:
         """Yield the lines about a regional outage."""
         plan = self._fleet.plan
         candidates = (experiment.regions(plan, primary.name) for primary in plan.regions)
-        impacts = {regions: predict_impact(plan, self._database, experiment.mode, regions) for regions in candidates}
+        impacts = {
+            regions: predict_impact(plan, self._state.placement, experiment.mode, regions) for regions in candidates
+        }
         self.refused |= any(missing_acceptance(impact, self._accepted) for impact in impacts.values())
-        yield from describe(self._fleet, self._database, experiment, impacts, self._accepted)
+        yield from describe(self._fleet, self._state.placement, experiment, impacts, self._accepted)
         if experiment.mode in _SIDE_EFFECTS:
             yield f"   Others:    {_SIDE_EFFECTS[experiment.mode]}"
+        yield _requires(DATABASE_CAN_REJOIN)
+        yield from self._health(experiment.mode, impacts)
         for regions in impacts:
             yield from self._dry_run(OutageRequest(experiment.mode, regions, FaultDurations.of(plan, experiment).ttl))
 
@@ -161,24 +180,43 @@ class PlanWriter:
         yield f"   Impact:    {declared.impact}"
         timer = component_ttl(plan) if declared.has_timer and self._fleet.outage_timer else None
         yield f"   Rollback:  {declared.rollback}{'' if declared.has_timer is None else _without_runner(timer)}"
+        if declared.requires:
+            yield _requires(declared.requires)
+        if declared is STOP_DNS:
+            stop = partial(plan_scale_down, self._fleet, regions[0], plan.dns.namespace, plan.dns.deployment)
+            yield from self._establish(lambda: stop().verify_targets())
         if declared is DELETE_DATABASE_POD and self._fleet.database:
-            impact = predict_impact(plan, self._database, OutageMode.SHUTDOWN, regions)
+            impact = predict_impact(plan, self._state.placement, OutageMode.SHUTDOWN, regions)
             if options := missing_acceptance(impact, self._accepted):
                 self.refused = True
                 yield f"   REFUSED:   without {options}: {describe_impact(impact)}"
+            yield from self._health(OutageMode.SHUTDOWN, [regions])
             yield from self._dry_run(OutageRequest(OutageMode.SHUTDOWN, regions))
 
     def _dry_run(self, request: OutageRequest) -> Iterator[str]:
         guard = Guard(self._fleet, DisruptionLease(self._fleet.clusters, "plan"), refusal=lambda: "this is only a plan")
+        return self._establish(lambda: self._provider.outages(guard).dry_run(request))
+
+    def _health(self, mode: OutageMode, candidates: Iterable[Sequence[str]]) -> Iterator[str]:
+        def establish() -> Iterator[Established]:
+            if isinstance(self._state.health, PreconditionError):
+                raise self._state.health
+            yield self._state.health
+            yield from dict.fromkeys(require_headroom(self._fleet.plan, self._state.loads, mode, x) for x in candidates)
+
+        return self._establish(establish)
+
+    def _establish(self, precondition: Callable[[], Iterable[Established]]) -> Iterator[str]:
         try:
-            yield from _lines(self._provider.outages(guard).dry_run(request))
-        except OutageError as error:
+            for topic, text in precondition():
+                yield f"   {topic + ':':<11}{text}"
+        except (OutageError, PreconditionError) as error:
             self.refused = True
             yield indent(f"REFUSED:   {error}", "   ")
 
 
-def _lines(established: Iterable[Established]) -> Iterator[str]:
-    return (f"   {topic + ':':<11}{text}" for topic, text in established)
+def _requires(requirements: Iterable[str]) -> str:
+    return f"   Requires:  {', '.join(sorted(requirements))}; the run verifies that first"
 
 
 def _without_runner(timer: timedelta | None) -> str:
@@ -217,8 +255,8 @@ def describe(
         yield f"   Rollback:  {_ROLLBACKS[mode]}{_without_runner(durations.ttl if timed else None)}"
 
 
-def read_placement(fleet: Fleet) -> Database:
-    """Read the placement through probe pods, and delete them. An error becomes a gap."""
+def read_state(fleet: Fleet) -> DatabaseState:
+    """Read the database through probe pods, and delete them."""
     run = f"plan-{token_hex(3)}"
     try:
         with ExitStack() as stack:
@@ -226,6 +264,19 @@ def read_placement(fleet: Fleet) -> Database:
             stack.callback(journal_probes(fleet, run).heal)
             probe_set = deploy.deploy(clusters)
             stack.callback(deploy.remove, clusters, probe_set)
-            return stack.enter_context(closing(open_database(clusters, probe_set))).read_placement()
-    except ProbeError as error:
-        return Database(database_of(fleet.plan).engine, gaps=(Gap.of("", "placement", error),))
+            database = stack.enter_context(closing(open_database(clusters, probe_set)))
+            return state_of(fleet.plan, database, partial(all_database_pods, clusters))
+    except (ProbeError, PreconditionError) as error:
+        placement = Database(database_of(fleet.plan).engine, gaps=(Gap.of("", "placement", error),))
+        return DatabaseState(placement, PreconditionError("the database's health is unknown", observed=str(error)))
+
+
+def state_of(plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]]) -> DatabaseState:
+    """Read what a run reads before an outage. Raises ProbeError, or PreconditionError for a malformed placement."""
+    with reading("the placement of the ranges"):
+        placement = database.read_placement()
+    try:
+        health = require_healthy(plan, database, list_pods, LAST_CHECK, partial(failing_canary, plan, database))
+        return DatabaseState(placement, health, read_load(database))
+    except PreconditionError as error:
+        return DatabaseState(placement, error)

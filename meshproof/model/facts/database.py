@@ -180,6 +180,16 @@ class SurvivalGoal:
 
 
 @dataclass(frozen=True)
+class NodeLoad:
+    """A live node's share of its CPU in use, and the free share of its fullest store; 1 is all."""
+
+    node: str
+    region: str
+    cpu: float
+    free_disk: float
+
+
+@dataclass(frozen=True)
 class ReplicationCount:
     """A CockroachDB node's gauges, summed over its stores. One that is absent or is not a count is None.
 

@@ -45,7 +45,7 @@ from meshproof.probes.database.interface import (
     SessionError,
 )
 from meshproof.provision.outages import OutageRequest, Outages
-from meshproof.scenarios.preconditions import require_healthy, require_quorum
+from meshproof.scenarios.preconditions import LAST_CHECK, require_healthy, require_survival
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority
 from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
@@ -68,9 +68,6 @@ _FAULT_STATES = {
 
 _BASELINE_ATTEMPTS = 3
 """The limit on attempts to record a baseline without a stall."""
-
-_LAST_CHECK = timedelta(seconds=10)
-"""The wait for health just before the injection. It allows for one failed request, and not for a recovery."""
 
 _WATCHDOG_INTERVAL_S = 0.5
 
@@ -284,17 +281,16 @@ class _ExperimentRun:
         """Establish that the survivors can carry the database. The injection starts after the guard's last call."""
         context = self._context
         self._first_action = None
-        self._impact = require_quorum(
+        self._impact = require_survival(
             context.plan,
             context.database,
-            context.monitor.pods(),
+            context.monitor.pods,
             mode=self._experiment.mode,
             regions=targets,
             accepted=context.accepted,
+            within=LAST_CHECK,
+            client_problem=partial(self._unserved_client, history),
         )
-        # Last, because listing the ranges can take minutes.
-        unserved = partial(self._unserved_client, history)
-        require_healthy(context.plan, context.database, context.monitor.pods, _LAST_CHECK, client_problem=unserved)
         if self._events[-1].milestone is Milestone.INJECTING:
             self._events.pop()
         self._first_action = self._mark(Milestone.INJECTING)

@@ -10,9 +10,10 @@ from itertools import zip_longest
 from typing import Any, TypeVar
 
 from meshproof.analysis.dns.zones import zone_of
-from meshproof.analysis.formation.members import WORKLOADS_DATABASE
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import THROTTLED, explain_refusal
+from meshproof.analysis.survival.headroom import unhealthy_ranges
 from meshproof.analysis.survival.impact import primary_regions
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
@@ -20,6 +21,7 @@ from meshproof.model.facts import (
     DatabaseNode,
     Gap,
     Gateway,
+    NodeLoad,
     Placement,
     RangeSample,
     ReadinessSample,
@@ -31,7 +33,7 @@ from meshproof.model.fleet import DatabaseAccess, Fleet
 from meshproof.model.plan import Canary, DatabasePlan
 from meshproof.polling import poll
 from meshproof.probes.database import rows, temporary
-from meshproof.probes.database.cockroachdb import console, rebalancing, statements
+from meshproof.probes.database.cockroachdb import console, load, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
 from meshproof.probes.database.cockroachdb.ranges import RangeReader, read_database_placement, read_lease_regions
 from meshproof.probes.database.cockroachdb.rebalancing import (
@@ -230,8 +232,15 @@ class CockroachDB:
         counts, gaps = self._counts(cluster)
         if gaps:
             return gaps[0].error
-        unhealthy = _count_unhealthy_ranges(counts)
-        return f"{unhealthy} ranges are under-replicated or unavailable" if unhealthy else ""
+        return unhealthy_ranges(counts, nodes=self._planned_nodes)
+
+    def read_load(self) -> Sequence[NodeLoad]:
+        """Read the usage from the metrics endpoints or, if one of them fails, over SQL."""
+        with self._status() as (_, cluster):
+            nodes = statements.read_nodes(cluster, datetime.now(UTC))
+            regions = {node.name: region_of_node(self._mesh_plan, node) for node in nodes if node.region}
+            usage = load.parse_usage(self._console.metrics_pages(self._members)) or load.read_usage(cluster)
+            return [load.load_of(node, regions, usage) for node in load.read_live_nodes(cluster)]
 
     def _check_nodes(self, query: QueryFunction) -> str:
         """Count by the liveness records or, without access to crdb_internal, by the readiness endpoints.

@@ -48,6 +48,12 @@ def parse_metrics(text: str) -> Mapping[str, float]:
     return {name: total for name, total in totals.items() if math.isfinite(total)}
 
 
+def parse_series(text: str, name: str) -> dict[str, float]:
+    """Return the values of one metric by their labels; NaN for one that is not a number."""
+    matches = (_SAMPLE.match(line) for line in text.splitlines() if line.startswith(name))
+    return {match["labels"]: _parse_value(match["value"]) for match in matches if match and match["name"] == name}
+
+
 def _parse_value(text: str) -> float:
     try:
         return float(text)
@@ -95,6 +101,14 @@ class ConsoleClient:
             gauges = {name: as_count(values.get(metric)) for name, metric in _GAUGES.items()}
             counts.append(ReplicationCount(node, **gauges))
         return tuple(counts), metrics, gaps
+
+    def metrics_pages(self, members: Iterable[PlannedMember]) -> list[str]:
+        """Return the text of every pod's metrics, or nothing if a request fails."""
+        replies = [
+            reply for _, reply in map_concurrently(lambda each: self._get(each, METRICS, TIMEOUT), list(members))
+        ]
+        complete = all(reply.status == OK for reply in replies)
+        return [reply.body.decode("utf-8", "replace") for reply in replies if complete]
 
     def _get(self, member: PlannedMember, path: str, within: timedelta) -> HttpsResponse:
         port = self._plan.console_port

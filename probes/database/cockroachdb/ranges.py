@@ -43,6 +43,8 @@ OLD_RANGES = (
     "voting_replicas, learner_replicas FROM crdb_internal.ranges_no_leases"
 )
 
+_COLUMNS = {"start_key", "database_name", "table_name", "replicas", "replica_localities", "learner_replicas"}
+
 MAX_TABLES = 50
 """For more tables than this, one listing of the cluster replaces a statement for each."""
 
@@ -96,6 +98,8 @@ class RangeReader:
             sees_all = (
                 any(map(_is_nameless, rows + system_rows)) and "on" in self._query("SHOW is_superuser")[0].values()
             )
+        if sees_all and not any(row["database_name"] for row in rows):  # every table would count as dropped
+            raise DatabaseError("the list of ranges names no database")
         ranges = _parse_ranges(system_rows, self._nodes, sees_all=sees_all)
         ranges |= _parse_ranges(rows, self._nodes, sees_all=sees_all)
         return ranges, any(_LIVENESS_KEY.match(row["start_key"]) for row in rows + system_rows)
@@ -128,7 +132,7 @@ class RangeReader:
     def _nodes(self) -> Mapping[int, str]:
         """Node IDs by store ID; empty without access to crdb_internal."""
         try:
-            return {int(row["store_id"]): str(row["node_id"]) for row in self._cluster(STORES)}
+            return {int(row["store_id"]): str(int(row["node_id"])) for row in self._cluster(STORES)}
         except DatabaseError:
             return {}
 
@@ -178,6 +182,8 @@ def _first_supported(query: QueryFunction, *forms: str) -> Rows:
 
 def _list_cluster(query: QueryFunction) -> list[Mapping[str, Any]]:
     rows = _first_supported(query, GROUPED_RANGES, RANGES, OLD_RANGES)
+    if rows and (absent := _COLUMNS - rows[0].keys()):
+        raise DatabaseError(f"the list of ranges has no column {min(absent)}")
     return [{**row, "start_key": re.sub(_KEY_VALUES, r"\1", row.get("start_key") or "", flags=re.S)} for row in rows]
 
 
@@ -193,7 +199,7 @@ def _parse_ranges(rows: Rows, nodes: Mapping[int, str], *, sees_all: bool = Fals
     rows_by_range: dict[int, list[int]] = {}
     for index, row in enumerate(rows):
         for range_id in row.get("range_ids") or [row["range_id"]]:
-            rows_by_range.setdefault(range_id, []).append(index)
+            rows_by_range.setdefault(int(range_id), []).append(index)
     ranges: Ranges = {}
     for indexes, ids in grouped((tuple(indexes), each) for each, indexes in rows_by_range.items()).items():
         ranges |= dict.fromkeys(ids, _parse_range([rows[index] for index in indexes], nodes, sees_all=sees_all))

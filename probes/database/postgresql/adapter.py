@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.logs import ignore_errors
-from meshproof.model.facts import POSTGRESQL, NodeRole, RangeSample, ReadinessSample
+from meshproof.model.facts import POSTGRESQL, NodeLoad, NodeRole, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
 from meshproof.probes.database.https import HttpsResponse
@@ -81,6 +81,10 @@ class PostgreSQL(PatroniClient):
                 return f"{planned} is not ready: state {status.state}"
         timelines = {member.timeline for member in members}
         return "" if len(timelines) == 1 else f"members are on several timelines: {sorted(map(str, timelines))}"
+
+    def read_load(self) -> Sequence[NodeLoad]:
+        """Return nothing: the primary serves all clients."""
+        return ()
 
     def primary_region(self) -> str:
         """Return the primary's region; "" if unknown."""

@@ -123,6 +123,12 @@ def sample_pods(clusters: Clusters, regions: Iterable[str]) -> list[PodSample]:
     return samples
 
 
+def all_database_pods(clusters: Clusters) -> list[DatabasePod]:
+    """Read the database's pods in every region. Raises ApiError."""
+    database = database_of(clusters.fleet.plan)
+    return [pod for region in clusters.regions for pod in read_pods(clusters.cluster(region), database)]
+
+
 def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the names and ports of the Services that select a database pod. Raises ApiError."""
     pods = list_database_pods(cluster, database)

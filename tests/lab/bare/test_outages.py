@@ -104,7 +104,7 @@ def test_cli_reports_and_heals_outage(lab, outages, meshproof):
     assert f"meshproof heal {name}" in meshproof("lab", "list").stdout
     assert "isolation of us-east-1" in json.loads(meshproof("lab", "status", name, "--json").stdout)["outage"]
 
-    assert "isolation of us-east-1: over" in meshproof("heal", name).stdout
+    assert f"{name}: healed" in meshproof("heal", name).stdout
     assert leftovers(lab) == ""
     assert "no outage" in meshproof("heal", name).stdout
     assert "isolation" not in meshproof("lab", "list").stdout

@@ -9,9 +9,10 @@ from meshproof.cli.commands import outage
 from meshproof.cli.main import main
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.plan import Budgets, DatabasePlan, OutageSettings
-from meshproof.provision.outages.guard import GuardedOutages
+from meshproof.model.preconditions import Established
+from meshproof.provision.outages.guard import GuardedOutages, OutageSteps
 from meshproof.provision.providers.attach import AttachProvider
-from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, Model
+from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, Model, modelled
 from tests.unit.scenarios.survival.virtual_time import Clock
 
 FLEET = Fleet(
@@ -27,12 +28,14 @@ FLEET = Fleet(
 @pytest.fixture
 def plan(monkeypatch, capsys):
     """Return a function that runs the command on a cluster whose database shop has all voters in one region."""
-    placement = Model(Clock(), PLAN, voters={"shop.orders": (1, 2, 3)}).read_placement()
-    placement = replace(placement, pods=((EAST, "db-0"), (EAST, "db-1"), (WEST, "db-0")))
+    model = Model(Clock(), PLAN, voters={"shop.orders": (1, 2, 3)})
+    placement = replace(model.read_placement(), pods=((EAST, "db-0"), (EAST, "db-1"), (WEST, "db-0")))
     monkeypatch.setattr(outage, "load_environment", str)
     monkeypatch.setattr(outage, "connect_existing", lambda _environment: FLEET)
     monkeypatch.setattr(outage, "provider_for", lambda _environment: AttachProvider())
-    monkeypatch.setattr(outage, "read_placement", lambda _fleet: placement)
+    state = outage.DatabaseState(placement, Established("Health", "all is well"), model.read_load())
+    monkeypatch.setattr(outage, "read_state", lambda _fleet: state)
+    monkeypatch.setattr(outage, "plan_scale_down", lambda *_: OutageSteps((), tuple))
     monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: ())
     return lambda *options: (main(["outage", "plan", "prod.yaml", *options]), "".join(capsys.readouterr()))
 
@@ -94,3 +97,23 @@ def test_refuses_what_a_run_would_refuse_because_of_the_pods(plan, monkeypatch):
 def test_canary_must_be_one_select(query):
     with pytest.raises(ValueError, match="single SELECT"):
         DatabasePlan.parse(yaml.safe_load(f"canaries: {{a: {{database: shop, query: {query}}}}}"))
+
+
+@pytest.mark.parametrize(
+    ("change", "code", "text"),
+    [
+        (lambda _: None, 0, "Health:    all 9 database pods are Ready, their nodes are live"),
+        (lambda _: None, 0, "Headroom:  the busiest of 6 remaining nodes would use 30% of its CPU"),
+        (lambda _: None, 0, "Store:     on a claim"),
+        (lambda model: setattr(model, "defects", {"busy"}), 1, "would use 138% of its CPU"),
+        (lambda model: setattr(model, "unready", {1}), 1, "is not Ready"),
+    ],
+)
+def test_prints_the_evidence(plan, monkeypatch, tmp_path, change, code, text):
+    with modelled(tmp_path) as context:
+        change(context.database)
+        state = outage.state_of(PLAN, context.database, context.monitor.pods)
+    monkeypatch.setattr(outage, "read_state", lambda _fleet: state)
+    monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: [Established("Store", "on a claim")])
+    exit_code, output = plan("--outage", f"pods-{WEST}")
+    assert (exit_code, text in output) == (code, True), output

@@ -113,7 +113,9 @@ def test_policies_of_the_user_cannot_be_created_or_deleted(manifest, sample):
 
 def test_the_outage_timer_can_only_scale(manifest):
     timer = grants(manifest("aws-calico", *ALL, outages={"shared": ["dns"]}), "outage-timer")
-    assert {each.resource for each in timer} == {"deployments/scale", "statefulsets/scale"}
+    scales = {"deployments/scale", "statefulsets/scale"}
+    assert {each.resource for each in timer if each.verb != "get"} == scales
+    assert {each.resource for each in timer} == scales | {"deployments", "statefulsets"}
 
 
 def test_calico_policies_come_with_their_tier_permissions(manifest):

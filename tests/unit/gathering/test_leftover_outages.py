@@ -1,45 +1,48 @@
-"""A run rolls back leftover outages before it deploys probes, and again at teardown."""
-
-from types import SimpleNamespace
+"""A non-disruptive run rolls nothing back, and names the command that does."""
 
 import pytest
 
 from meshproof.gathering import live as source
 from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.cordon import UncordonNode
+from meshproof.provision.outages.journal import JournalEntry
 from meshproof.provision.progress import NoProgress
-from tests.unit.gathering.test_live import calls, run
+from tests.unit.gathering.test_live import FLEET, calls, run
 from tests.unit.gathering.test_live import source as live_source
 
 __all__ = ["calls", "run"]  # fixtures from test_live
 
 
 @pytest.fixture
-def journal(calls, monkeypatch):
-    """A fake journal that records heal calls."""
-    fake = SimpleNamespace(heal=lambda: calls.append("heal"), heal_abandoned=lambda: calls.append("heal"))
-    monkeypatch.setattr(source, "journal_of", lambda fleet: fake)
-    return fake
+def journal(run, monkeypatch):
+    monkeypatch.setattr(UncordonNode, "apply", lambda _: pytest.fail("nothing may be rolled back"))
+    journal = source.journal_of(FLEET)
+    journal.write("double", "a cordon", (UncordonNode("us-east-1", "", "", "node", "token"),))
+    return journal
 
 
 @pytest.mark.usefixtures("journal")
-@pytest.mark.parametrize(("keep", "teardown"), [(False, ["heal", "remove", "down"]), (True, ["heal"])])
-def test_heals_first_in_setup_and_teardown(run, calls, keep, teardown):
-    live = live_source(calls, keep=keep)
+@pytest.mark.parametrize("consent", [None, "double"])
+def test_names_heal_for_a_journal(run, calls, consent):
+    live = live_source(calls, disruption=consent)  # no disruptive check is selected
     live.open(run, NoProgress())
-    setup = [step for step in calls if step != "lasting"]
-    assert setup == ["up", "heal", "preflight", "sweep", "place", "listening"]
-    setup_count = len(calls)
     live.close(run)
-    assert calls[setup_count:] == teardown
+    assert list(live.left_behind()) == ["a cordon (in us-east-1); run `meshproof heal double`"]
 
 
-def test_active_outage_aborts_setup(run, calls, journal):
-    def refuse():
-        raise OutageError("an outage is under way")
-
-    journal.heal = refuse
+def test_names_heal_for_a_lease(run, calls, monkeypatch):
+    monkeypatch.setattr(source, "recorded_outages", lambda _: ["us-east-1"])
     live = live_source(calls)
-    with pytest.raises(OutageError):
+    live.open(run, NoProgress())
+    live.close(run)
+    assert list(live.left_behind()) == ["another run's outage (in us-east-1); run `meshproof heal FILE`"]
+
+
+@pytest.mark.usefixtures("journal")
+def test_active_outage_aborts_setup(run, calls, monkeypatch):
+    monkeypatch.setattr(JournalEntry, "has_other_live_owner", True)
+    live = live_source(calls)
+    with pytest.raises(OutageError, match="another running process"):
         live.open(run, NoProgress())
     live.close(run)
-    assert calls == ["up", "heal", "down"]
+    assert calls == ["up", "down"]

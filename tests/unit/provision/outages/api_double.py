@@ -38,7 +38,8 @@ def database_pod(ordinal):
         "volumeMounts": [{"name": "data", "mountPath": STORE}],
     }
     volume = {"name": "data", "persistentVolumeClaim": {"claimName": f"data-{ordinal}"}}
-    return {"nodeName": f"node-{ordinal}", "containers": [{"name": "sidecar"}, container], "volumes": [volume]}
+    placement = {"nodeName": f"node-{ordinal}", "nodeSelector": {"pool": "database"}}
+    return placement | {"containers": [{"name": "sidecar"}, container], "volumes": [volume]}
 
 
 class ApiServer:
@@ -61,7 +62,9 @@ class ApiServer:
         for ordinal in range(3):
             node, volume = f"node-{ordinal}", f"volume-{ordinal}"
             status = {"conditions": [{"type": key, "status": value} for key, value in conditions.items()]}
-            self.add("nodes", "", node, spec={}, status=status, metadata={"labels": {HOSTNAME: node}})
+            self.add(
+                "nodes", "", node, spec={}, status=status, metadata={"labels": {HOSTNAME: node, "pool": "database"}}
+            )
             local = {"local": {"path": "/mnt"}, "nodeAffinity": {"required": node_selector(node)}}
             self.add("persistentvolumes", "", volume, spec=local, status={"phase": "Bound"})
             claim = {"spec": {"volumeName": volume}, "status": {"phase": "Bound"}}
@@ -87,7 +90,7 @@ class ApiServer:
         status = {
             "phase": "Running",
             "conditions": [{"type": "Ready", "status": str(self.starts_ready)}],
-            "containerStatuses": [{"name": "db", "state": {"running": {}}}],
+            "containerStatuses": [{"name": "db", "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}}],
         }
         return self.add("pods", namespace, name, metadata, spec=spec, status=status)
 
@@ -155,7 +158,12 @@ class ApiServers(dict):
         handles = tuple(ClusterHandle(region, machine, region) for region in self)
         fleet = Fleet(self.plan, "attach", handles, frozenset({Capability.DISRUPTION, Capability.DATABASE_WORKLOAD}))
         modes = KUBERNETES_MODES | {OutageMode.ISOLATION}
-        return replace(fleet, state_dir=str(self.folder / machine), outage_modes=modes, **self.settings)
+        return replace(
+            fleet,
+            state_dir=str(self.folder / machine / "environments" / self.plan.name),
+            outage_modes=modes,
+            **self.settings,
+        )
 
     def outages(self, machine, start_timer=None, guard=None):
         """Return the injector of the run that is named like its machine. `start_timer` replaces the slow steps."""

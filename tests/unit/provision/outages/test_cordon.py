@@ -7,6 +7,7 @@ from meshproof.provision.outages import cordon as outage
 from meshproof.provision.outages.cordon import CORDONED, plan_cordon
 from meshproof.provision.outages.journal import journal_of
 from tests.guards import applied
+from tests.unit.provision.outages.api_double import managed_by
 
 NODE = "us-east-1-node-4"
 
@@ -21,10 +22,12 @@ class FakeApi:
     def __init__(self):
         self.spec = {"podCIDR": "192.168.0.0/24"}
         self.annotations = {}
+        self.manager = "meshproof"
 
     def get(self, path, **parameters):
         assert (path, parameters) == ("/api/v1/nodes", {"fieldSelector": f"metadata.name={NODE}"})
-        return {"items": [{"metadata": {"annotations": self.annotations}, "spec": self.spec}]}
+        metadata = {"annotations": self.annotations, "managedFields": [managed_by(self.manager, "unschedulable")]}
+        return {"items": [{"metadata": metadata, "spec": self.spec}]}
 
     def patch(self, path, changes):
         assert path == f"/api/v1/nodes/{NODE}"
@@ -58,7 +61,7 @@ def test_heal_uncordons_from_journal(api, fleet):
         rollbacks = journal_of(fleet).read().rollbacks
     journal_of(fleet).write("unit", "a node cordoned", rollbacks)
     api.spec["unschedulable"] = True
-    api.annotations[CORDONED] = "true"
+    api.annotations[CORDONED] = rollbacks[0].token
     assert f"us-east-1: node {NODE} uncordoned" in journal_of(fleet).heal()
     assert "unschedulable" not in api.spec
 
@@ -67,4 +70,11 @@ def test_preserves_existing_cordon(api, fleet):
     api.spec["unschedulable"] = True
     with pytest.raises(OutageError, match="already cordoned"), node_cordoned(fleet, "us-east-1", NODE):
         pytest.fail("the block must not run")
+    assert api.spec["unschedulable"]
+
+
+@pytest.mark.parametrize("change", [{"manager": "kubectl"}, {"annotations": {CORDONED: "of-another-run"}}])
+def test_preserves_a_later_cordon(api, fleet, change):
+    with node_cordoned(fleet, "us-east-1", NODE):
+        vars(api).update(change)
     assert api.spec["unschedulable"]

@@ -123,14 +123,15 @@ def test_a_lease_that_cannot_be_taken_does_not_keep_another_region_down(servers,
     assert servers.replicas[EAST] == 3
 
 
-def test_heal_waits_for_machines_that_a_local_journal_has_started(servers, clock):
+@pytest.mark.usefixtures("outage")
+def test_heal_waits_for_machines_that_it_has_started(servers, clock):
     fleet = replace(servers.fleet("laptop"), cloud_account=CloudAccount("aws", "1", frozenset()))
-    servers.unreachable = {EAST}
-    Thread(clock, lambda: (clock.sleep(40), servers.unreachable.clear())).start()
-    recovery = Recovery()
-    recovery.healed.append("the instances are running")
-    recovery.heal_environment(fleet)
-    assert recovery.errors == []
+    servers.unreachable = {"first", EAST}
+    Thread(clock, lambda: (clock.sleep(100), servers.unreachable.remove(EAST))).start()
+    with Recovery(fleet) as recovery:
+        recovery.healed.append("the instances are running")
+        recovery.heal_environment(fleet)
+    assert (recovery.errors, servers.replicas[EAST]) == ([], 3)
 
 
 @pytest.fixture
@@ -156,9 +157,14 @@ def run_an_outage(servers, machine):
         outages.heal()
 
 
+def recover(fleet):
+    with Recovery(fleet) as recovery:
+        recovery.heal_environment(fleet)
+    return recovery
+
+
 def assert_heal_leaves_nothing(servers):
-    recovery = Recovery()
-    recovery.heal_environment(servers.fleet("laptop"))
+    recovery = recover(servers.fleet("laptop"))
     assert (recovery.errors, servers.leases, set(servers.replicas.values())) == ([], {}, {3})
 
 
@@ -185,8 +191,7 @@ def test_heal_resumes_after_its_own_death_at_any_request(servers, die, monkeypat
         run_an_outage(servers, runner)
         assert servers.replicas[EAST] == 0
         die(healer, requests)
-        recovery = Recovery()
-        recovery.heal_environment(servers.fleet(healer))
+        recovery = recover(servers.fleet(healer))
         assert recovery.errors or servers.replicas[EAST] == 3
         assert_heal_leaves_nothing(servers)
         if healer not in servers.unreachable:

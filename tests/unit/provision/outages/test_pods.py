@@ -1,6 +1,7 @@
 """Pod outages use SIGKILL, except for the graceful shutdown mode."""
 
 import subprocess
+from dataclasses import replace
 
 import pytest
 
@@ -9,7 +10,7 @@ from meshproof.kube.exec import ExecResult
 from meshproof.model.fleet import OutageMode
 from meshproof.provision.outages import OutageError, kubernetes, pods
 from meshproof.provision.outages.journal import journal_of
-from tests.unit.provision.outages.api_double import NAME, PODS, Client, database_pod, owned_by
+from tests.unit.provision.outages.api_double import NAME, PODS, Client, database_pod, managed_by, owned_by
 from tests.unit.scenarios.survival.model import EAST
 
 KILLED = [f"killed {name}" for name in PODS]
@@ -137,3 +138,47 @@ def test_checks_preconditions_after_each_slow_step(servers, east, outages, monke
     with pytest.raises(OutageError, match="the timer no longer runs"):
         outages.begin(precondition=lambda: east.log.append("check"))
     assert east.log == ["check", "timer", "timer", "check", "operator at 0", "check", "operator at 1"]
+
+
+def test_deletes_the_pods_that_an_ordered_stateful_set_would_keep(east, outages):
+    east.stuck.add(NAME)  # Kubernetes 1.34 does not scale an OrderedReady StatefulSet down while its pods are unready
+    outages.begin()
+    assert east.log == [*KILLED, f"{NAME} at 0", *(f"deleted {name}" for name in PODS)]
+
+
+def test_does_not_delete_a_successor_of_the_same_name(servers, east):
+    targets = pods.find_database_pods(servers.fleet("a").cluster(EAST), servers.plan.database, limit=1)
+    east[PODS[0]]["metadata"]["uid"] = "successor"
+    pods.delete_targets(targets)
+    assert east.log == []
+
+
+@pytest.mark.usefixtures("operator")
+def test_refuses_if_the_paused_operator_is_scaled_up_again(east, outages):
+    with pytest.raises(OutageError, match="scaled from 0 to 1"):
+        outages.begin(precondition=lambda: east.edit("operator", replicas=1))
+    assert east.log == ["operator at 0"]
+
+
+@pytest.mark.usefixtures("operator")
+@pytest.mark.parametrize("workload", [NAME, "operator"])
+@pytest.mark.parametrize(
+    ("metadata", "manager", "remedy"),
+    [
+        ({"annotations": {"argocd.argoproj.io/tracking-id": "db"}}, "argocd-controller", "--sync-policy none"),
+        ({"labels": {"helm.toolkit.fluxcd.io/name": "db"}}, "helm-controller", "flux suspend helmrelease"),
+        ({"labels": {"addonmanager.kubernetes.io/mode": "Reconcile"}}, "kube-addon-manager", "suspend kube-addon"),
+        ({"managedFields": [managed_by("keda", "replicas")]}, "keda", "suspend keda"),
+        ({"managedFields": [managed_by("in-house", "selector"), managed_by("kubectl", "replicas")]}, "in-house", ""),
+    ],
+)
+def test_a_reconciler_needs_consent(servers, east, outages, workload, metadata, manager, remedy):
+    east[workload]["metadata"].update(metadata)
+    outages.assert_refused(rf"{remedy}.*outages.suspended: \[{manager}\]")
+    servers.plan = replace(servers.plan, outages=replace(servers.plan.outages, suspended=(manager,)))
+    assert any(f"{manager} (declared as suspended)" in text for _, text in outages.dry_run())
+
+
+def test_refuses_what_heal_would_not_roll_back(east, outages):
+    east.edit(replicas=4)
+    outages.assert_refused("does not name this workload with 4 replicas")

@@ -99,7 +99,7 @@ def test_accepts_a_host_path_on_the_one_node_that_the_pod_selects(pod, outages):
     pod["volumes"][0] = {"name": "data", "emptyDir": {}}
     outages.assert_refused("emptyDir")
     pod["volumes"][0] = {"name": "data", "hostPath": {"path": "/mnt"}}
-    assert "/mnt of node node-0" in outages.dry_run()[0].text
+    assert "/mnt of node node-0" in outages.dry_run()[1].text
 
 
 def test_the_stand_in_names_its_directory(servers, pod, outages):
@@ -147,7 +147,7 @@ def test_accepts_a_dedicated_node_and_a_csi_volume(east, pod, outages):
     east["node-0"]["spec"]["taints"] = pod["tolerations"] = [{"key": "database", "effect": "NoSchedule"}]
     pod["affinity"] = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": node_selector("node-0")}}
     east["volume-0"]["spec"] = {"csi": {"driver": "ebs.csi.aws.com"}}
-    assert "the csi volume" in outages.dry_run()[0].text
+    assert "the csi volume" in outages.dry_run()[1].text
 
 
 @pytest.mark.parametrize("tag", ["", ":latest", ":latest-v25.2", ":stable", ":v25.2"])

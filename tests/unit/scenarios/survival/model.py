@@ -25,6 +25,7 @@ from meshproof.model.facts import (
     DatabaseNode,
     DatabasePod,
     DnsSample,
+    NodeLoad,
     PathSample,
     Placement,
     PodSample,
@@ -192,6 +193,10 @@ class Model(CockroachDB):
     def unhealthy_reason(self):
         recovery = 1e9 if "never recovers" in self.defects else 30 if "slow recovery" in self.defects else RESTART_S
         return "6 of 9 nodes are live" if self.dead | self.isolated or self.healed_within(recovery) else ""
+
+    def read_load(self):
+        cpu = 0.92 if "busy" in self.defects else 0.2
+        return [NodeLoad(str(node), region, cpu=cpu, free_disk=0.6) for node, region in NODES.items()]
 
     def primary_region(self):
         return EAST
@@ -391,6 +396,7 @@ class ModelMonitor:
                 n not in self._model.unready | self._model.dead,
                 self._model.crashes[n],
                 "image",
+                started="2026-01-01T00:00:00Z",
             )
             for n, at in NODES.items()
         )

@@ -134,8 +134,8 @@ def simulate(folder, runners, incidents):
         for thread in threads:
             thread.join()
         servers.denies_scale_up = False
-        recovery = Recovery()
-        recovery.heal_environment(servers.fleet("laptop"))
+        with Recovery(servers.fleet("laptop")) as recovery:
+            recovery.heal_environment(servers.fleet("laptop"))
         world.clock.sleep(60)
     assert (world.errors, recovery.errors, servers.leases) == ([], [], {})
     assert set(servers.replicas.values()) == {3}

@@ -142,7 +142,7 @@ def virtual_time():
         Condition=lambda: Condition(clock), Event=lambda: Event(clock), Thread=lambda **keys: Thread(clock, **keys)
     )
     with pytest.MonkeyPatch.context() as patch:
-        for module in (adapter, guard, history, runner, workload, tenacity, tenacity.nap):
+        for module in (adapter, guard, history, recovery, runner, workload, tenacity, tenacity.nap):
             patch.setattr(module, "time", time)
         for module in (lease, runner, workload):
             patch.setattr(module, "threading", threads)

@@ -50,6 +50,8 @@ class Node:
     tripped: int = 0
     slow_raft: int = 0
     ready: int = 200
+    cpu: float = 0.2
+    free_disk: float = 0.6
     unreachable: set[int] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -66,6 +68,8 @@ class Node:
     def store_metrics(self) -> dict[str, int]:
         """A test removes a metric by setting its attribute to None."""
         metrics = {
+            "capacity": 1e11,
+            "capacity.available": 1e11 * self.free_disk,
             "ranges.unavailable": self.unavailable,
             "ranges.underreplicated": self.underreplicated,
             "ranges": self.ranges,
@@ -282,6 +286,8 @@ class ClusterDouble:
 
     def _status(self, region, client, text):
         self._storage(client)
+        if "sys.cpu.combined.percent-normalized" in text:
+            return Table([("node_id", INT8), ("cpu", FLOAT8)], [(node.number, node.cpu) for node in self.nodes])
         rows = []
         for node in self.nodes:
             activity = {
@@ -446,6 +452,7 @@ class ClusterDouble:
                 f"clock_offset_meannanos {node.offset_ns:.6g}\n"
                 f'seconds_until_enterprise_license_expiry{{tenant="system"}} {self.licence_s:g}\n'
                 f'seconds_until_enterprise_license_expiry{{tenant="main"}} {self.licence_s:g}\n'
+                f"sys_cpu_combined_percent_normalized {node.cpu}\n"
                 "sys_uptime 3600\n"
             )
         return 401, "unauthorized"

@@ -1,0 +1,83 @@
+"""Decide whether the database is healthy, and whether the nodes that an outage leaves can carry its load.
+
+The limit on CPU is that of "Essential Metrics" in CockroachDB's manual. The free disk space leaves room for snapshots.
+"""
+
+from collections.abc import Collection, Sequence
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.nodes import count_leaderless
+from meshproof.analysis.survival.availability import HITLESS_MODES
+from meshproof.analysis.survival.impact import SINGLE_POD_MODES
+from meshproof.model.facts import POSTGRESQL, NodeLoad, ReplicationCount
+from meshproof.model.fleet import OutageMode
+from meshproof.model.plan import Plan
+from meshproof.model.preconditions import Established, PreconditionError
+
+MAX_CPU = 0.8
+MIN_FREE_DISK = 0.15
+
+_GAUGES = ("underreplicated", "unavailable", "ranges", "leaders", "quiescent", "tripped", "slow_raft")
+_NO_HEADROOM = "no fault was injected: the remaining nodes might not carry the load"
+
+
+def unhealthy_ranges(counts: Sequence[ReplicationCount], *, nodes: int) -> str:
+    """Return "" if the gauges of that many nodes show every range replicated and led; otherwise the reason."""
+    if (reporting := len({count.node for count in counts})) < nodes:
+        return f"{reporting} of {nodes} nodes report their ranges"
+    totals = dict.fromkeys(_GAUGES, 0)
+    for count in counts:
+        for gauge in _GAUGES:
+            if (value := getattr(count, gauge)) is None:
+                return f"node {count.node} does not report the gauge {gauge}"
+            totals[gauge] += value
+    symptoms = {
+        "ranges are under-replicated or unavailable": totals["underreplicated"] + totals["unavailable"],
+        "ranges have no leader": count_leaderless(counts),
+        "replicas have a tripped circuit breaker": totals["tripped"],
+        "requests are stuck in Raft": totals["slow_raft"],
+    }
+    if not totals["ranges"]:
+        return "no node reports a range"
+    return next((f"{number} {symptom}" for symptom, number in symptoms.items() if number), "")
+
+
+def require_headroom(plan: Plan, loads: Sequence[NodeLoad], mode: OutageMode, regions: Collection[str]) -> Established:
+    """Return the load that an outage of some regions leaves on the other nodes, which are taken to be of equal size.
+
+    Raises:
+        PreconditionError: it is too high, or a planned node is missing from `loads`.
+    """
+    database = database_of(plan)
+    if database.engine == POSTGRESQL:
+        return Established("Headroom", "does not apply to the stand-in, in which one member serves all clients")
+    planned = sum(database.replicas_in(region.name) for region in plan.regions)
+    if len(loads) != planned:
+        raise PreconditionError(_NO_HEADROOM, observed=f"{len(loads)} nodes are live, and {planned} are planned")
+    fullest = min(loads, key=lambda load: load.free_disk)
+    disk = f"the fullest store, of node {fullest.node}, is {fullest.free_disk:.0%} free"
+    if fullest.free_disk < MIN_FREE_DISK:
+        raise PreconditionError(_NO_HEADROOM, observed=disk, remedy=f"free at least {MIN_FREE_DISK:.0%} of it")
+    lost = _lost_nodes(loads, mode, regions)
+    survivors = [load for load in loads if load not in lost]
+    if not survivors:
+        raise PreconditionError(_NO_HEADROOM, observed="no node would remain")
+    peak = max(load.cpu for load in survivors) + sum(load.cpu for load in lost) / len(survivors)
+    cpu = f"the busiest of {len(survivors)} remaining nodes would use {peak:.0%} of its CPU"
+    if peak > MAX_CPU:
+        remedy = f"the limit is {MAX_CPU:.0%}; choose a quieter time, or add capacity"
+        raise PreconditionError(_NO_HEADROOM, observed=cpu, remedy=remedy)
+    return Established("Headroom", f"{cpu}; {disk}")
+
+
+def _lost_nodes(loads: Sequence[NodeLoad], mode: OutageMode, regions: Collection[str]) -> list[NodeLoad]:
+    if mode in HITLESS_MODES:
+        return []
+    lost: list[NodeLoad] = []
+    for region in regions:
+        # Of one pod per region, assume the least busy, so that the busiest node is among those that remain.
+        nodes = sorted((load for load in loads if load.region == region), key=lambda load: load.cpu)
+        if not nodes:
+            raise PreconditionError(_NO_HEADROOM, observed=f"no node is known to be in {region}")
+        lost += nodes[:1] if mode in SINGLE_POD_MODES else nodes
+    return lost

@@ -1,0 +1,73 @@
+"""Find what would scale a workload back during an outage.
+
+Source: "Server-Side Apply" (field management) in the Kubernetes manual, and each tool's documentation of its labels.
+"""
+
+from collections.abc import Collection
+
+from meshproof.kube.objects import KubeObject
+from meshproof.model.preconditions import Established, PreconditionError
+
+_ONE_OFF_MANAGERS = frozenset(
+    {"helm", "Helm", "kubeadm", "meshproof", "terraform", "Terraform", "HashiCorp", "before-first-apply", "k9s"}
+)
+_ONE_OFF_PREFIXES = ("kubectl", "terraform-provider-", "pulumi-", "deploy@")
+"""Field managers that act only when someone runs them. The last is k3s, when it starts."""
+
+_MARKERS = {
+    "argocd.argoproj.io/tracking-id": "argocd-controller",
+    "argocd.argoproj.io/instance": "argocd-controller",
+    "kustomize.toolkit.fluxcd.io/name": "kustomize-controller",
+    "helm.toolkit.fluxcd.io/name": "helm-controller",
+    "configmanagement.gke.io/managed": "configsync.gke.io",
+}
+"""The field manager behind a label or annotation. One that has adopted a workload may not manage a field of it yet."""
+
+_SUSPEND = {
+    "argocd-controller": "argocd app set APP --sync-policy none",
+    "kustomize-controller": "flux suspend kustomization NAME",
+    "helm-controller": "flux suspend helmrelease NAME",
+}
+
+
+def require_no_reconciler(
+    subject: str, workload: KubeObject, *, suspended: Collection[str], operator_paused: bool
+) -> Established:
+    """Return who manages a Deployment or StatefulSet.
+
+    Args:
+        subject: names the workload.
+        workload: with its managedFields.
+        suspended: the field managers that the user has declared as suspended.
+        operator_paused: the outage stops the workload's controller, if it has one.
+
+    Raises:
+        PreconditionError: another manager may revert a change of its replicas.
+    """
+    metadata = workload["metadata"]
+    if operator_paused and metadata.get("ownerReferences"):
+        return Established("Managers", f"{subject}: its operator, which is paused first")
+    # Whoever scales a workload takes spec.replicas over, but spec.selector stays with the tool that applied it.
+    managers = {
+        entry["manager"]
+        for entry in metadata["managedFields"]
+        if entry["fieldsV1"].get("f:spec", {}).keys() & {"f:replicas", "f:selector"}
+    }
+    if not managers:
+        raise PreconditionError(f"it is unknown what manages {subject}", observed="its managedFields name nobody")
+    markers = metadata.get("labels", {}) | metadata.get("annotations", {})
+    managers.update(manager for key, manager in _MARKERS.items() if key in markers)
+    if markers.get("addonmanager.kubernetes.io/mode") == "Reconcile":
+        managers.add("kube-addon-manager")
+    reconcilers = sorted(each for each in managers - _ONE_OFF_MANAGERS if not each.startswith(_ONE_OFF_PREFIXES))
+    if active := [each for each in reconcilers if each not in suspended]:
+        steps = (f"run `{_SUSPEND[each]}`" if each in _SUSPEND else f"suspend {each}" for each in active)
+        raise PreconditionError(
+            "a reconciler might undo the outage",
+            observed=f"{subject} is managed by {' and '.join(active)}",
+            remedy=f"{' and '.join(steps)}, then set outages.suspended: [{', '.join(reconcilers)}]",
+        )
+    states = (
+        f"{x} ({'declared as suspended' if x in reconcilers else 'does not reconcile'})" for x in sorted(managers)
+    )
+    return Established("Managers", f"{subject}: {', '.join(states)}")

@@ -1,0 +1,74 @@
+"""Read the CPU and disk usage of CockroachDB's nodes for the preconditions of an outage. Nothing has a default.
+
+Source: https://www.cockroachlabs.com/docs/stable/essential-metrics-self-hosted.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from meshproof.model.facts import NodeLoad
+from meshproof.probes.database.cockroachdb.console import parse_node_id, parse_series
+from meshproof.probes.database.cockroachdb.statements import LIVENESS, QueryFunction
+from meshproof.probes.database.interface import DatabaseError
+
+CPU = (
+    "SELECT node_id, (metrics->>'sys.cpu.combined.percent-normalized')::FLOAT8 AS cpu FROM crdb_internal.kv_node_status"
+)
+DISKS = (
+    "SELECT node_id, (metrics->>'capacity')::FLOAT8 AS capacity, (metrics->>'capacity.available')::FLOAT8 AS available "
+    "FROM crdb_internal.kv_store_status"
+)
+
+
+class Usage(NamedTuple):
+    """A node's values as it reports them: its share of the CPU, and the (available, total) bytes of each store."""
+
+    cpu: float | None
+    stores: list[tuple[float | None, float | None]]
+
+
+def read_live_nodes(query: QueryFunction) -> list[str]:
+    """Return the IDs of the live nodes. Raises DatabaseError unless each of them is an active member."""
+    live = [row for row in query(LIVENESS) if row["live"] is True and row["membership"] != "decommissioned"]
+    for row in live:
+        if row["membership"] != "active":
+            raise DatabaseError(f"the membership of node {row['node_id']} is {row['membership']}, not active")
+    return [str(row["node_id"]) for row in live]
+
+
+def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
+    """Return the usage by node ID, given each node's metrics."""
+    usage = {}
+    for page in pages:
+        total, available = parse_series(page, "capacity"), parse_series(page, "capacity_available")
+        cpu = next(iter(parse_series(page, "sys_cpu_combined_percent_normalized").values()), None)
+        usage[parse_node_id(page)] = Usage(cpu, [(available.get(x), total.get(x)) for x in total | available])
+    return usage
+
+
+def read_usage(query: QueryFunction) -> dict[str, Usage]:
+    """Return the usage by node ID, from the metrics that the nodes persist every 10 s. Raises DatabaseError."""
+    stores = query(DISKS)
+    return {
+        str(node["node_id"]): Usage(
+            node["cpu"], [(row["available"], row["capacity"]) for row in stores if row["node_id"] == node["node_id"]]
+        )
+        for node in query(CPU)
+    }
+
+
+def load_of(node: str, regions: Mapping[str, str], usage: Mapping[str, Usage]) -> NodeLoad:
+    """Look a node up by its ID. Raises DatabaseError if a value is absent or impossible."""
+
+    def number(value: object, name: str) -> float:
+        if not isinstance(value, int | float) or not 0 <= value < float("inf"):
+            raise DatabaseError(f"node {node} reports {value} as its {name}")
+        return value
+
+    if not regions.get(node) or node not in usage or not usage[node].stores:
+        raise DatabaseError(f"node {node} does not report its region, its metrics or its stores")
+    stores = [(number(free, "free disk space"), number(total, "disk capacity")) for free, total in usage[node].stores]
+    if any(not total or free > total for free, total in stores):
+        raise DatabaseError(f"node {node} reports a store without capacity, or with more free space than that")
+    free_disk = min(free / total for free, total in stores)
+    return NodeLoad(node, regions[node], cpu=number(usage[node].cpu, "CPU usage"), free_disk=free_disk)
