@@ -17,7 +17,7 @@ from meshproof.model.preconditions import Established, PreconditionError
 MAX_CPU = 0.8
 MIN_FREE_DISK = 0.15
 
-_GAUGES = ("underreplicated", "unavailable", "ranges", "leaders", "quiescent", "tripped", "slow_raft")
+_GAUGES = ("underreplicated", "unavailable", "ranges", "leaders", "tripped", "slow_raft")
 _NO_HEADROOM = "no fault was injected: the remaining nodes might not carry the load"
 
 

@@ -1,0 +1,153 @@
+"""What refuses a cloud outage, and the order of its requests. tests/clouds runs the real boto3 and az."""
+
+import time
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+import pytest
+
+from meshproof.model.fleet import OutageMode
+from meshproof.provision.cloud import ec2
+from meshproof.provision.cloud.azure import Az
+from meshproof.provision.cloud.tags import OUTAGES_TAG
+from meshproof.provision.outages import OutageError, OutageRequest
+from meshproof.provision.outages.aws import AwsOutages
+from meshproof.provision.outages.azure import AzureOutages
+from tests.topologies import aws_calico
+
+PLAN = aws_calico("prod", regions=2).plan
+LOST, OTHER = (region.name for region in PLAN.regions)
+ADDRESSES = [str(PLAN.regions[0].node_cidrs[0][10 + number]) for number in range(PLAN.regions[0].node_count)]
+POWER, ISOLATION = OutageMode.POWER, OutageMode.ISOLATION
+
+
+class Aws:
+    def __init__(self, patch):
+        self.outages = AwsOutages(PLAN, "1")
+        self.account, self.denied, self.token, self.changes = "1", "", None, []
+        self.state = {"Name": "running"}
+        common = {"InstanceType": "m5", "SubnetId": "a", "State": self.state}
+        self.nodes = [{"InstanceId": each, "PrivateIpAddress": each, **common} for each in ADDRESSES]
+        self.type = {"InstanceStorageSupported": False}
+        self.acl = {"NetworkAclId": "acl", "Associations": [{"SubnetId": "a"}], "Entries": []}
+        patch.setattr(ec2.Ec2, "_send", self.send)
+        patch.setattr(ec2, "_session", lambda: SimpleNamespace(get_credentials=lambda: self))
+
+    def send(self, _service, operation, parameters):
+        if parameters.get("DryRun"):
+            raise ec2.AwsError(
+                operation, "UnauthorizedOperation" if operation == self.denied else "DryRunOperation", ""
+            )
+        if not operation.startswith(("describe", "get")):
+            self.changes.append(operation)
+        match operation:
+            case "stop_instances" | "start_instances":
+                self.state["Name"] = "stopped" if operation == "stop_instances" else "running"
+            case "create_network_acl_entry":
+                self.acl["Entries"].append(parameters)
+            case "delete_network_acl_entry":
+                self.acl["Entries"] = [each for each in self.acl["Entries"] if not parameters.items() <= each.items()]
+        described = {
+            "Reservations": [{"Instances": self.nodes}],
+            "InstanceTypes": [self.type],
+            "NetworkAcls": [self.acl],
+        }
+        return {"Account": self.account, "Arn": "arn", **described}
+
+
+class Azure:
+    def __init__(self, patch):
+        self.outages = AzureOutages(PLAN, "1")
+        self.denied, self.expires, self.changes = [], time.time() + 3600, []
+        tags = {"tags": {OUTAGES_TAG: PLAN.name}}
+        self.nodes = [
+            {"id": x, "location": LOST, "powerState": "VM running", "privateIps": x, **tags} for x in ADDRESSES
+        ]
+        self.vnets = []
+        for region, peer in ((OTHER, LOST), (LOST, OTHER)):
+            self.end = {"id": f"/group/providers/network/vnets/{region}/peerings/{peer}", "name": peer}
+            self.end |= {"peeringState": "Connected", "remoteVirtualNetwork": {"id": peer}}
+            self.vnets.append({"id": region, "location": region, "virtualNetworkPeerings": [self.end], **tags})
+        patch.setattr(Az, "__call__", self.run)
+
+    def run(self, *words):
+        match words:
+            case ["vm", "list"]:
+                return self.nodes
+            case ["vm", "show", *_, name]:
+                return next(each for each in self.nodes if each["id"] == name)
+            case ["network", "vnet", "list"]:
+                return self.vnets
+            case ["rest", *_]:
+                return {"value": [{"actions": ["*"], "notActions": self.denied}]}
+            case ["account", *_]:
+                return self.expires
+            case ["network", "vnet", "peering", verb, *_]:
+                self.end["peeringState"] = "Connected" if verb == "create" else None
+                return self.changes.append(verb)
+            case ["tag", *_]:
+                return self.changes.append(f"{words[5]} tags")
+        return self.changes.append(words[1])
+
+
+@pytest.fixture
+def cloud(request, monkeypatch, tmp_path):
+    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
+    return request.param(monkeypatch)
+
+
+def verified(cloud, mode):
+    steps = cloud.outages.planners[mode](OutageRequest(mode, (LOST,)))
+    steps.verify_rollback(datetime.now(UTC))
+    return steps
+
+
+@pytest.mark.parametrize(
+    ("cloud", "mode", "changes"),
+    [
+        (Aws, POWER, ["create_tags", "stop_instances", "start_instances", "delete_tags"]),
+        (Aws, ISOLATION, ["create_tags", "create_network_acl_entry", "delete_network_acl_entry", "delete_tags"]),
+        (Azure, POWER, ["Merge tags", "stop", "start", "Delete tags"]),
+        (Azure, ISOLATION, ["Merge tags", "delete", "create", "Delete tags"]),
+    ],
+    indirect=["cloud"],
+)
+def test_the_tags_outlast_the_outage(cloud, mode, changes):
+    steps = verified(cloud, mode)
+    steps.inject()
+    steps.rollbacks[0].apply()
+    assert list(dict.fromkeys(cloud.changes)) == changes
+
+
+@pytest.mark.parametrize(
+    ("cloud", "mode", "change", "message"),
+    [
+        (Aws, POWER, lambda c: vars(c).update(account="2"), "another account"),
+        (Aws, POWER, lambda c: vars(c).update(token=True), "could expire"),
+        (Aws, POWER, lambda c: vars(c).update(denied="start_instances"), "permission denied"),
+        (Aws, POWER, lambda c: vars(c).update(denied="delete_tags"), "permission denied"),
+        (Aws, POWER, lambda c: c.nodes.pop(), "do not match"),
+        (Aws, POWER, lambda c: c.nodes[0].update(PrivateIpAddress="192.0.2.1"), "do not match"),
+        (Aws, POWER, lambda c: c.nodes[0].update(InstanceLifecycle="spot"), "Spot"),
+        (Aws, POWER, lambda c: c.nodes[0].update(Tags=[{"Key": "aws:autoscaling:groupName", "Value": ""}]), "Auto"),
+        (Aws, POWER, lambda c: c.type.update(InstanceStorageSupported=True), "instance store"),
+        (Aws, POWER, lambda c: c.type.clear(), "instance store"),
+        (Aws, ISOLATION, lambda c: vars(c).update(denied="delete_network_acl_entry"), "permission denied"),
+        (Aws, ISOLATION, lambda c: vars(c).update(denied="delete_tags"), "permission denied"),
+        (Aws, ISOLATION, lambda c: c.acl["Associations"].append({"SubnetId": "b"}), "also serves"),
+        (Aws, ISOLATION, lambda c: c.acl["Entries"].append({"RuleNumber": 1}), "not free"),
+        (Azure, POWER, lambda c: c.nodes[0].update(tags={OUTAGES_TAG: "staging"}), "do not match"),
+        (Azure, POWER, lambda c: c.nodes[0].update(powerState="VM stopped"), "do not match"),
+        (Azure, POWER, lambda c: c.denied.append("*/start/action"), "would be denied"),
+        (Azure, POWER, lambda c: vars(c).update(expires=None), "could expire"),
+        (Azure, ISOLATION, lambda c: c.end.update(peeringState="Initiated"), "cannot identify"),
+        (Azure, ISOLATION, lambda c: c.end.update(useRemoteGateways=True), "remote gateway"),
+        (Azure, ISOLATION, lambda c: c.end.update(peerCompleteVnets=False), "single subnets"),
+    ],
+    indirect=["cloud"],
+)
+def test_refusals(cloud, mode, change, message):
+    change(cloud)
+    with pytest.raises(OutageError, match=message):
+        verified(cloud, mode)
+    assert cloud.changes == []
