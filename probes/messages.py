@@ -121,6 +121,7 @@ class PortScanResult(TypedDict):
 
 class WatchRequest(TypedDict):
     targets: Sequence[Target]
+    sinks: Sequence[int]
     interval: float
     timeout: float
     names: Sequence[Target]

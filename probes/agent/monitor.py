@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import select
+import socket
 import sys
 import time
 
@@ -11,21 +12,64 @@ from meshproof.probes.agent.batch import EventLoop
 from meshproof.probes.agent.outcomes import OPEN
 from meshproof.probes.agent.probing import make_batch
 from meshproof.probes.agent.protocols import check_greeting
-from meshproof.probes.agent.sockets import CONTROL_TIMEOUT, connect
+from meshproof.probes.agent.sockets import CONTROL_TIMEOUT, connect, family_of
 from meshproof.probes.agent.transfer import TCP_INFO_BYTES_ACKED, read_line, tcp_info
 from meshproof.probes.messages import HoldRequest, HoldResult, WatchRequest, WatchResult
 
 ROUND_MARK = b"\x1eROUND "
 """Prefix of a streamed sample on stdout."""
 
+STALE_ROUNDS = 8
+
+
+class HeldConnection:
+    """A connection to a sink that sends a byte in every round. It never blocks."""
+
+    def __init__(self, address: str, port: int) -> None:
+        self.target = address, port
+        self.sock: socket.socket | None = None
+        self.acked = 0
+        self.stale_rounds = 0
+        self.was_open = False
+
+    def advance(self, reachable: bool) -> str:
+        """Return "flowing" if data was acknowledged since the last round, else "stalled", or "unopened" if none ever.
+
+        It is replaced if it stays stalled while the target is `reachable`: its retransmissions can be minutes apart.
+        """
+        if reachable and (self.sock is None or self.stale_rounds >= STALE_ROUNDS):
+            self.close()
+            self.sock = socket.socket(family_of(self.target[0]), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            self.sock.connect_ex(self.target)
+            self.acked, self.stale_rounds = 1, 0  # the SYN counts as a byte
+        if self.sock is None:
+            return "unopened"
+        acked = tcp_info(self.sock, "Q", TCP_INFO_BYTES_ACKED)
+        try:
+            self.sock.send(b".")
+        except OSError:
+            pass  # not yet established, or reset; both show as a lack of acknowledgements
+        if acked > self.acked:
+            self.acked, self.stale_rounds, self.was_open = acked, 0, True
+            return "flowing"
+        self.stale_rounds += reachable
+        return "stalled" if self.was_open else "unopened"
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self.sock is not None:
+            self.sock.close()
+
 
 def watch(operation: WatchRequest, deadline: float) -> WatchResult:
     """Probe the TCP `targets` every `interval`, with `timeout`, until a line arrives on stdin.
 
     Every `dns_every` rounds, starting with the first, also query `names`: [[server, port, name], ...]. Each round is
-    streamed as [number, start, end, [reachable, ...], [DNS response, ...], delay], with local monotonic times. The
-    agent was kept from running for `delay` seconds since the previous round.
+    streamed as [number, start, end, [reachable, ...], [DNS response, ...], delay, [held, ...]], with local monotonic
+    times. The agent was kept from running for `delay` seconds since the previous round. `held` is the state of a
+    `HeldConnection` to the target's port in `sinks`.
     """
+    connections = [HeldConnection(target[0], operation["sinks"][n]) for n, target in enumerate(operation["targets"])]
     rounds, late = 0, 0.0
     while time.monotonic() < deadline:
         started = time.monotonic()
@@ -37,8 +81,9 @@ def watch(operation: WatchRequest, deadline: float) -> WatchResult:
         loop.run([paths, names] if queries else [paths], min(deadline, started + 2 * timeout))
         reachable = [outcome == OPEN for outcome in paths.outcome]
         responses = [response or "" for response in names.columns["answer"]]
+        held = [connection.advance(reachable[n]) for n, connection in enumerate(connections)]
         rounds += 1
-        sample = [rounds, started, time.monotonic(), reachable, responses, late + loop.delay.total]
+        sample = [rounds, started, time.monotonic(), reachable, responses, late + loop.delay.total, held]
         sys.stdout.buffer.write(ROUND_MARK + json.dumps(sample).encode() + b"\n")
         sys.stdout.buffer.flush()
         pause = max(0.0, started + operation["interval"] - time.monotonic())
@@ -46,6 +91,8 @@ def watch(operation: WatchRequest, deadline: float) -> WatchResult:
             sys.stdin.buffer.readline()
             break
         late = loop.delay.update(pause)
+    for connection in connections:
+        connection.close()
     return {"rounds": rounds}
 
 

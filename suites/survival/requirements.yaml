@@ -44,8 +44,9 @@ requirements:
         A table or a canary is unavailable or slow, or more ranges or nodes than predicted are down, for longer than
         `budgets.rto`. Also if a surviving node crashes.
       inconclusive: >-
-        An outage could not be run or its record is incomplete, TCP probes crossed the partition, a phase has fewer than
-        5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
+        An outage could not be run or its record is incomplete, the partition was not seen to cut both new and
+        established connections, a phase has fewer than 5 acknowledgements, or the fault was healed before service
+        resumed and before the budget expired.
     remedy: >-
       Check `budgets.rto` in the environment file. Verify that the other regions hold a quorum, and that their routes
       and DNS do not depend on the isolated region. A partition sends no TCP resets, so lease and heartbeat timeouts
@@ -65,9 +66,9 @@ requirements:
       met: None of at least 3 writes is acknowledged, and every pod's last response is not ready.
       violated: A write is acknowledged, or a pod's last response during the partition is ready.
       inconclusive: >-
-        An outage could not be run or its record is incomplete, TCP probes crossed the partition, or fewer than 3 writes
-        reached its nodes. Also if fewer than 5 writes were acknowledged beforehand, or a pod was not ready beforehand
-        or never responded while isolated.
+        An outage could not be run or its record is incomplete, the partition was not seen to cut both new and
+        established connections, or fewer than 3 writes reached its nodes. Also if fewer than 5 writes were
+        acknowledged beforehand, or a pod was not ready beforehand or never responded while isolated.
     remedy: >-
       Distribute the voting replicas and, with Patroni, the DCS members so that no region has a quorum alone. With
       Patroni, also enable `synchronous_mode_strict` and verify that the cluster is not paused.

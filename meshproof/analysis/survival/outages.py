@@ -14,7 +14,7 @@ from meshproof.analysis.survival.availability import (
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.facts.operation import READS, Operation, OperationResult, OperationType
-from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.facts.outage import HeldState, Milestone, Outage, PathSample
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
@@ -33,6 +33,9 @@ REQUIRED_MILESTONES = (
 
 _PROBE_MARGIN_S = 2.0
 """A probe's time is known only to within its timeout and the latency of the exec stream."""
+
+_HELD_CONTROL_S = 10.0
+"""A connection that carried data this shortly before a fault was open when it began."""
 
 _RESTORED = "a controller restored it during the outage; set database.operator, and suspend GitOps reconciliation"
 
@@ -107,6 +110,7 @@ def _leaks(outage: Outage) -> list[Finding]:
         # What a partitioned node tells its local clients is the subject of DB-SURV-003.
         crossed = {f"SQL crossed it: {op.region} -> {op.node_region}" for op in served if op.region != op.node_region}
         crossed.update(_crossing_probes(outage, since, until))
+        crossed = crossed or set(_unproven_cuts(outage, effective, healing))
         return [Finding(outage.about(), "a complete partition", observed) for observed in sorted(crossed)]
     answers = {f"database node {op.node} in {op.node_region} still answered" for op in served}
     for sample in outage.readiness:
@@ -122,11 +126,38 @@ def _served_by_targets(outage: Outage) -> Iterator[Operation]:
             yield operation
 
 
+def _paths_across(outage: Outage) -> list[PathSample]:
+    return [path for path in outage.paths if (path.source in outage.regions) != (path.target in outage.regions)]
+
+
 def _crossing_probes(outage: Outage, since: float, until: float) -> Iterator[str]:
-    for path in outage.paths:
-        crosses = (path.source in outage.regions) != (path.target in outage.regions)
-        if crosses and path.answered and since < path.at < until:
+    for path in (each for each in _paths_across(outage) if since < each.at < until):
+        if path.answered:
             yield f"TCP probes crossed it: {path.source} -> {path.target}"
+        elif path.held is HeldState.FLOWING:
+            yield (
+                f"an established connection crossed it: {path.source} -> {path.target}; "
+                "a flowtable or a stateful filter may exempt such connections"
+            )
+
+
+def _unproven_cuts(outage: Outage, effective: float, healing: float) -> Iterator[str]:
+    """Describe the pairs of regions across the partition between which no open connection was seen to stall.
+
+    One direction suffices, because the runner may have no access to the partitioned region.
+    """
+    paths = _paths_across(outage)
+    if not paths:
+        yield "no connection across it was observed"
+    began = (outage.at(Milestone.INJECTING) or effective) - _HELD_CONTROL_S
+
+    def links(state: HeldState, since: float, until: float) -> set[tuple[str, str]]:
+        return {(path.source, path.target) for path in paths if path.held is state and since < path.at < until}
+
+    cut = links(HeldState.FLOWING, began, effective) & links(HeldState.STALLED, effective, healing)
+    for first, second in {tuple(sorted((path.source, path.target))) for path in paths if path.held}:
+        if cut.isdisjoint({(first, second), (second, first)}):
+            yield f"no established connection between probe pods of {first} and {second} was seen to be cut"
 
 
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:

@@ -49,6 +49,14 @@ class OutageEvent:
     detail: str = ""
 
 
+class HeldState(str, Enum):
+    """Whether the data of a connection that is held open was acknowledged since the previous sample."""
+
+    UNOPENED = "unopened"
+    FLOWING = "flowing"
+    STALLED = "stalled"
+
+
 @dataclass(frozen=True)
 class PathSample:
     """The result of a TCP connect probe from one region to another.
@@ -56,6 +64,7 @@ class PathSample:
     Attributes:
         delayed: (from, until) if the sample was held up by the agent's scheduling, or on its way to the runner. The
             SQL clients' traffic takes the same way.
+        held: the state of an established connection between the same pods; None in recordings that predate it.
     """
 
     at: float
@@ -63,6 +72,7 @@ class PathSample:
     target: str
     answered: bool
     delayed: tuple[float, float] | None = None
+    held: HeldState | None = None
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import timedelta
+from itertools import zip_longest
 
 from meshproof.analysis.dns.zones import domain_owner, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
@@ -25,6 +26,7 @@ from meshproof.model.facts import (
     ReadinessSample,
     RouteSample,
 )
+from meshproof.model.facts.outage import HeldState
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan, RegionPlan
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
@@ -232,6 +234,7 @@ class ProbeMonitor:
         names = _dns_names(plan, region)
         operation = ops.watch(
             targets=[pod.control for pod in targets],
+            sinks=[pod.sink_port for pod in targets],
             interval=CONNECT_INTERVAL.total_seconds(),
             timeout=CONNECT_TIMEOUT.total_seconds(),
             names=[(server, DNS_PORT, name) for name in names.values()],
@@ -301,6 +304,7 @@ class WatchParser:
         connected: list[bool],
         responses: list[str],
         delay: float = 0,
+        held: Sequence[str] = (),
     ) -> None:
         if number <= self._round:
             self._stop_sent = False  # a new agent replaced a broken stream and needs its own stop line
@@ -312,8 +316,8 @@ class WatchParser:
         delayed = (due, arrived) if arrived - due > MIN_DELAY.total_seconds() else None
         at = started_at + self._clock_offset
         self._samples.paths.extend(
-            PathSample(at, self._region, target, success, delayed)
-            for target, success in zip(self._targets, connected, strict=True)
+            PathSample(at, self._region, target, success, delayed, HeldState(state or HeldState.UNOPENED))
+            for target, success, state in zip_longest(self._targets, connected, held)
         )
         for remote, response in zip(self._names, responses, strict=False):  # not every round queries DNS
             code, _, records = response.partition(" ")

@@ -14,7 +14,7 @@ from meshproof.kube.errors import DeadlineExceeded
 from meshproof.probes.runtime.agent_client import MULTIPLEX_COMMAND, AgentCrashed, run_agent
 
 WITHIN = timedelta(seconds=30)
-WATCH = {"op": "watch", "targets": [], "names": [], "dns_every": 1, "timeout": 1, "interval": 0.05}
+WATCH = {"op": "watch", "targets": [], "sinks": [], "names": [], "dns_every": 1, "timeout": 1, "interval": 0.05}
 
 
 @pytest.fixture

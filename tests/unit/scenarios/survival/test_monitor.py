@@ -70,7 +70,7 @@ def test_converts_to_runner_clock(stopped):
     samples = MonitorSamples()
     rounds = WatchParser("east", ["centre", "west"], [], stopped, samples)
     before = time.monotonic()
-    text = ROUND_MARK + b"[1, 1000.0, 1000.5, [true, false], []]\n"
+    text = ROUND_MARK + b'[1, 1000.0, 1000.5, [true, false], [], 0, ["stalled", "flowing"]]\n'
     assert rounds(text[:20]) == b""
     assert samples.paths == []
     assert rounds(text[20:]) == b""
@@ -78,6 +78,7 @@ def test_converts_to_runner_clock(stopped):
         ("east", "centre", True),
         ("east", "west", False),
     ]
+    assert [path.held for path in samples.paths] == ["stalled", "flowing"]
     assert before - 0.5 <= samples.paths[0].at <= time.monotonic() - 0.5
 
 
@@ -111,7 +112,7 @@ def test_resends_stop_to_replacement_agent(stopped):
 def test_agent_streams_until_stopped():
     operation = (
         b'{"op": "watch", "targets": [["127.0.0.1", 9, "nobody"]], "interval": 0.01, "timeout": 0.2,'
-        b' "names": [["127.0.0.1", 9, "cockroachdb.east"]], "dns_every": 2}'
+        b' "names": [["127.0.0.1", 9, "cockroachdb.east"]], "dns_every": 2, "sinks": [9]}'
     )
     plan = b'{"deadline": 20, "control": null, "operations": [' + operation + b"]}"
     with subprocess.Popen(
@@ -125,7 +126,7 @@ def test_agent_streams_until_stopped():
         rest, _ = agent.communicate(b"enough\n", timeout=20)
     assert all(line.startswith(ROUND_MARK) for line in rounds)
     results = [json.loads(line.removeprefix(ROUND_MARK)) for line in rounds]
-    assert [(number, answered, names) for number, _, _, answered, names, _ in results] == [
+    assert [(number, answered, names) for number, _, _, answered, names, *_ in results] == [
         (1, [False], [""]),
         (2, [False], []),
         (3, [False], [""]),
