@@ -318,15 +318,15 @@ requirements:
     needs: [database-workload]
     method:
       observation: >-
-        Matches the PodDisruptionBudgets of the database's namespaces against its pods, and computes the disruptions
-        allowed when all pods are healthy. Percentages round up.
+        Matches the PodDisruptionBudgets of the database's namespaces against all pods there, and computes the
+        disruptions allowed when all are healthy. Percentages round up. A higher `status.disruptionsAllowed` counts.
       met: >-
         Exactly one budget selects each pod and allows at most one disruption. A budget that allows none produces a
         remark, and so do several regions that each allow one, because no budget spans clusters.
       violated: A pod has no budget or several, or a region's budgets together allow more than one disruption.
       inconclusive: Budgets or pods could not be listed, or a region has no database pod.
     remedy: >-
-      Apply one PodDisruptionBudget (`policy/v1`) with `maxUnavailable: 1` that selects the database's pods.
+      Apply one PodDisruptionBudget (`policy/v1`) with `maxUnavailable: 1` that selects only the database's pods.
     layer: hygiene
 
   DB-FORM-022:

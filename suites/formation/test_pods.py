@@ -310,6 +310,8 @@ def _check_budget_limits(budgets: Iterable[DisruptionBudget]) -> Findings:
             evicting.add(budget.region)
         if allowed > 1:
             observed = f"allows {allowed} disruptions ({_format_limits(budget)})"
+            if budget.others:
+                observed += f"; it also selects {format_list(budget.others)}"
             found.violations.append(Finding(place, "at most 1 disruption allowed", observed))
         elif allowed < 1:
             found.warnings.append(f"{place} allows no disruption ({_format_limits(budget)}): nodes cannot be drained")
@@ -323,11 +325,19 @@ def _check_budget_limits(budgets: Iterable[DisruptionBudget]) -> Findings:
 
 
 def allowed_disruptions(budget: DisruptionBudget) -> int:
-    """Return how many selected pods may be evicted at once if all are healthy. Percentages round up."""
-    covered = len(budget.covers)
-    if budget.max_unavailable:
-        return _resolve_int_or_percent(budget.max_unavailable, covered)  # not capped at the current number of pods
-    return max(0, covered - _resolve_int_or_percent(budget.min_available, covered)) if budget.min_available else covered
+    """Return how many selected pods may be evicted at once: if all are healthy, or now if that is more.
+
+    As in Kubernetes' disruption controller, percentages round up, and a pod without a controller is healthy without
+    being expected.
+    """
+    expected = len(budget.covers) + len(budget.others) - budget.unmanaged
+    if budget.max_unavailable:  # not capped at the current number of pods
+        allowed = _resolve_int_or_percent(budget.max_unavailable, expected) + budget.unmanaged
+    elif budget.min_available:
+        allowed = expected + budget.unmanaged - _resolve_int_or_percent(budget.min_available, expected)
+    else:
+        allowed = 0
+    return max(allowed, budget.reported or 0)
 
 
 def _resolve_int_or_percent(text: str, total: int) -> int:

@@ -83,6 +83,9 @@ class DisruptionBudget:
         max_unavailable: as written ("1", "10%"); "" if unset.
         min_available: in the same format.
         covers: the database pods that its selector matches.
+        others: the other pods that it matches, except those that have ended or are terminating.
+        unmanaged: how many of those have no controller.
+        reported: `status.disruptionsAllowed`; None unless the status is that of the current spec.
     """
 
     region: str
@@ -91,6 +94,9 @@ class DisruptionBudget:
     max_unavailable: str
     min_available: str
     covers: tuple[str, ...]
+    others: tuple[str, ...] = ()
+    unmanaged: int = 0
+    reported: int | None = None
 
 
 @dataclass(frozen=True)

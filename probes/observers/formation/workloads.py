@@ -5,7 +5,7 @@ Each kind is listed separately, so that a missing RBAC permission affects only t
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.cockroach import join_variables
@@ -176,24 +176,45 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
 def read_budgets(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the PodDisruptionBudgets of the database's namespace. Raises ApiError."""
     namespace = database.namespace(cluster.region)
-    pods = list_database_pods(cluster, database)
+    pods = cluster.items(f"/api/v1/namespaces/{namespace}/pods")
+    members = {pod["metadata"]["name"] for pod in select_database_pods(cluster, database, pods)}
     items = cluster.items(f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets")
-    return Workloads(budgets=tuple(read_budget(cluster.region, obj, pods) for obj in items))
+    return Workloads(budgets=tuple(read_budget(cluster.region, obj, pods, members) for obj in items))
 
 
-def read_budget(region: str, obj: KubeObject, pods: Iterable[KubeObject]) -> DisruptionBudget:
-    """Convert a PodDisruptionBudget to a fact. An empty selector matches all pods, a missing one none (policy/v1)."""
-    spec = obj["spec"]
+def read_budget(region: str, obj: KubeObject, pods: Iterable[KubeObject], members: Container[str]) -> DisruptionBudget:
+    """Convert a PodDisruptionBudget to a fact, given its namespace's pods and the names of the database's.
+
+    An empty selector matches all pods, a missing one none (policy/v1).
+    """
+    metadata, spec, status = obj["metadata"], obj["spec"], obj.get("status") or {}
     selector = spec.get("selector")
-    covers = [
-        pod["metadata"]["name"]
+    selected = {
+        pod["metadata"]["name"]: pod
         for pod in pods
         if selector is not None and matches(parse_label_selector(selector), pod["metadata"].get("labels") or {})
-    ]
-    limits = [str(spec[name]) if name in spec else "" for name in ("maxUnavailable", "minAvailable")]
+    }
+    others = {name: pod for name, pod in selected.items() if name not in members and _is_active(pod)}
+    is_current = status.get("observedGeneration") == metadata.get("generation")
     return DisruptionBudget(
-        region, obj["metadata"]["namespace"], obj["metadata"]["name"], limits[0], limits[1], tuple(sorted(covers))
+        region=region,
+        namespace=metadata["namespace"],
+        name=metadata["name"],
+        max_unavailable=str(spec.get("maxUnavailable", "")),
+        min_available=str(spec.get("minAvailable", "")),
+        covers=tuple(sorted(name for name in selected if name in members)),
+        others=tuple(sorted(others)),
+        unmanaged=sum(not _has_controller(pod) for pod in others.values()),
+        reported=status.get("disruptionsAllowed") if is_current else None,
     )
+
+
+def _is_active(pod: KubeObject) -> bool:
+    return (pod.get("status") or {}).get("phase") not in TERMINAL_PHASES and "deletionTimestamp" not in pod["metadata"]
+
+
+def _has_controller(pod: KubeObject) -> bool:
+    return any(owner.get("controller") for owner in pod["metadata"].get("ownerReferences") or ())
 
 
 def read_node_capacities(cluster: Cluster, database: DatabasePlan) -> tuple[NodeCapacity, ...]:

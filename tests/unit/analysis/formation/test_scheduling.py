@@ -157,7 +157,7 @@ def test_missing_requests_are_a_warning(plan, objects):
         ("34%", "", 2),
         ("", "2", 1),
         ("", "50%", 1),
-        ("", "", 3),
+        ("", "", 0),
         ("0", "", 0),
     ],
 )

@@ -1,5 +1,7 @@
 """Test the conversion of the database's Kubernetes objects to facts."""
 
+from dataclasses import replace
+
 import pytest
 
 from meshproof.kube.errors import ApiError
@@ -19,6 +21,7 @@ from meshproof.probes.observers.formation.workloads import (
     read_stateful_sets,
 )
 from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.suites.formation.test_pods import allowed_disruptions
 
 A, B = "us-east-1", "us-east-2"
 GIB = 1 << 30
@@ -193,7 +196,9 @@ def test_budget_selector(cluster, selector, covers):
     budget = {"metadata": {"name": "b", "namespace": A}, "spec": spec}
     pods = [pod("cockroachdb-0"), pod("cockroachdb-1", {"app": "cockroachdb", "tier": "x"}), pod("client")]
     facts = read_budgets(cluster(budgets=[budget], own_pods=pods), PLAN)
-    assert facts.budgets == (DisruptionBudget(A, A, "b", "1", "", covers),)
+    assert [replace(each, others=(), unmanaged=0) for each in facts.budgets] == [
+        DisruptionBudget(A, A, "b", "1", "", covers)
+    ]
 
 
 def test_forbidden_kind_is_a_separate_gap(make_cluster, make_mesh):
@@ -217,3 +222,34 @@ def test_requests_include_sidecars_and_overhead():
     sidecar = {"restartPolicy": "Always", "resources": {"requests": {"cpu": "200m"}}}
     web["spec"] |= {"initContainers": [sidecar], "overhead": {"cpu": "30m"}}
     assert pod_requests(web) == {"cpu": 1230}
+
+
+def replica(name):
+    owned = pod(name)
+    owned["metadata"]["ownerReferences"] = [
+        {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "controller": True}
+    ]
+    return owned
+
+
+@pytest.mark.parametrize(
+    ("limit", "others", "status", "allowed"),
+    [
+        ({"maxUnavailable": 1}, [], {}, 1),
+        ({"maxUnavailable": 1}, [replica("web-a"), replica("web-b")], {}, 1),
+        ({"maxUnavailable": 1}, [pod("client")], {}, 2),
+        ({"maxUnavailable": 1}, [pod("init", phase="Succeeded")], {}, 1),
+        ({"maxUnavailable": "33%"}, [replica("web-a")], {}, 2),
+        ({"minAvailable": 2}, [replica("web-a"), replica("web-b")], {}, 3),
+        ({"minAvailable": "66%"}, [pod("client")], {}, 2),
+        ({"minAvailable": 5}, [], {}, 0),
+        ({}, [], {}, 0),
+        ({"maxUnavailable": 1}, [], {"observedGeneration": 2, "disruptionsAllowed": 2}, 2),
+        ({"maxUnavailable": 1}, [], {"observedGeneration": 1, "disruptionsAllowed": 2}, 1),
+    ],
+)
+def test_a_budget_counts_every_pod_that_it_selects(cluster, limit, others, status, allowed):
+    budget = {"metadata": {"name": "b", "namespace": A, "generation": 2}, "spec": {"selector": {}, **limit}}
+    pods = [*(pod(f"cockroachdb-{n}") for n in range(3)), *others]
+    (fact,) = read_budgets(cluster(budgets=[budget | {"status": status}], own_pods=pods), PLAN).budgets
+    assert allowed_disruptions(fact) == allowed
