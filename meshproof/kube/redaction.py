@@ -6,7 +6,7 @@ around them. Facts pass through here too, so a pattern must never match a label,
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from urllib.parse import quote
 
 MASK = "REDACTED"
@@ -15,6 +15,8 @@ _VARIABLE = r"[A-Z0-9_]*(?:PASSWORD|PASSWD|PASSPHRASE|_PASS|_PWD|SECRET|TOKEN|_K
 _FLAG = r"--[\w.-]*(?:password|passphrase|token|client-secret|(?:api|access|secret|certificate)-key)"
 _QUOTED = r"""(?:"(?!\$)(?:[^"\\\n]|\\.)+"|'[^'\n]+')"""
 _VALUE = rf"""(?:{_QUOTED}|[^\s"'$=;&][^\s"';&]*)"""
+_HEADER = r"(?i:authorization|cookie|api-?key|\bx-[\w-]{0,40}(?:key|token|secret|auth))"
+_FIELD = r"(?i:password|passwd|passphrase|token|secret|(?:api|access|secret|private)[_-]?key)"
 _PATTERNS = tuple(
     re.compile(f"({before})({secret})")
     for before, secret in (
@@ -22,6 +24,9 @@ _PATTERNS = tuple(
         (r"\b", r"eyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*"),  # JWT, RFC 7519
         (r"://[^\s/:@\"']*:", r"[^\s/\"]+(?=@)"),  # user information of a URL, RFC 3986
         (r"(?i:authorization\W{1,5}(?:Bearer|Basic)) ", r"[\w.~+/=:-]+"),
+        (rf"""(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}\\?["']: ?b?""", _QUOTED),  # HTTP headers in a mapping
+        (rf"(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}: +", rf"""{_QUOTED}|[^\s"'\\${{][^\n"'\\,}}]*"""),
+        (r"\bsession=", r"[\w+/%-]{16,}=*"),  # the cookie of the DB Console
         (rf"\b{_VARIABLE}=", _VALUE),
         (rf"{_FLAG}(?:=| (?!-))", _VALUE),
         (r"(?i:password)=", _VALUE),  # libpq connection string
@@ -48,13 +53,27 @@ _HINTS = (
     "sig=",
     "curl ",
     "signature=",
-    "authorization",
+    "auth",
+    "cookie",
+    "session=",
+    "headers",
 )
 """Every match of a pattern contains one of these. Most facts contain none, and they can be megabytes."""
 
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"')
 _JSON_ARGUMENT = re.compile(rf'((?<!\\)"{_FLAG}",\s*)((?!"--){_JSON_STRING.pattern})(?=\s*[,\]])')
 """The word after a flag such as --password, in a command line that is an array."""
+
+_HEADERS = re.compile(r"""(?m)(?<![\w-])headers\\?["']?: *\{(?:\$\{\w+\}|[^{}])*\}|^( *)headers: *(?:\n\1 +.*)+""")
+_HEADER_VALUE = re.compile(rf"""([{{,\n][ \\"']*[\w-]+\\?["']?: *(?:\\")?)({_QUOTED}|[^\s"'\\$,}}][^\n"'\\,}}]*)""")
+"""Among the `headers` of a log sink in `cockroach start --log`, one of any name can be a credential."""
+
+_NAME = rf"""["']?name["']?: ?["']?[\w.-]*(?:{_FIELD}|{_HEADER}|_KEY|_PASS|_PWD|LICENSE)["']?"""
+_LOG_PATTERNS = (
+    re.compile(rf"""((?:{_FIELD}|{_HEADER})["']\s*:\s*)({_QUOTED})"""),
+    re.compile(rf"""({_NAME},?\s*["']?value["']?: ?)({_QUOTED}|[^\s"',}}]+)"""),
+    re.compile(rf"""(["']value["']: ?)({_QUOTED})(?=,\s*{_NAME})"""),
+)
 
 _ORDINARY_WORD = re.compile(r".{0,7}|[a-z.-]{,15}")
 _registered: set[str] = set()
@@ -91,7 +110,20 @@ def redact(text: str) -> str:
         text = text.replace(secret, MASK)
     for pattern in _PATTERNS:
         text = pattern.sub(_mask, text)
-    return text
+    return _HEADERS.sub(lambda headers: _HEADER_VALUE.sub(_mask, headers[0]), text)
+
+
+def redact_log(text: str) -> str:
+    """Like `redact`, but also mask fields and name/value pairs by their names. In facts, those can be labels."""
+    text = redact(text)
+    for pattern in _LOG_PATTERNS:
+        text = pattern.sub(_mask, text)
+    return _JSON_STRING.sub(_redact_nested_document, text)
+
+
+def _redact_nested_document(match: re.Match[str]) -> str:
+    literal = match[0]
+    return _redact_literal(literal, redact_log) if '\\"' in literal and _is_json(literal) else literal
 
 
 def _mask(match: re.Match[str]) -> str:
@@ -107,7 +139,7 @@ def _is_json(text: str) -> bool:
         return False
 
 
-def _redact_literal(literal: str) -> str:
+def _redact_literal(literal: str, mask: Callable[[str], str] = redact) -> str:
     value = json.loads(literal)
-    redacted = redact(value)
+    redacted = mask(value)
     return literal if redacted == value else json.dumps(redacted)

@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import TextIO, TypeVar
 
-from meshproof.kube.redaction import redact, register_variables
+from meshproof.kube.redaction import redact, redact_log, register_variables
 from meshproof.model.bugs import Bug
 from meshproof.model.formatting import escape_controls
 from meshproof.model.resources import ResourceEvent
@@ -38,14 +38,14 @@ class LogFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the message, followed by any traceback or unparsed output."""
-        parts = [_shorten(redact(record.getMessage()))]
+        parts = [_shorten(redact_log(record.getMessage()))]
         if record.exc_info:
-            parts.append(_shorten(redact(self.formatException(record.exc_info)), limit=4 * MAX_TEXT))
+            parts.append(_shorten(redact_log(self.formatException(record.exc_info)), limit=4 * MAX_TEXT))
         if unparsed := getattr(record, "unparsed", None):
             program, output = unparsed
             self._outputs[program] += 1
             if self._outputs[program] <= MAX_OUTPUTS:
-                parts.append(_shorten(redact(output)))
+                parts.append(_shorten(redact_log(output)))
         text = escape_controls("\n".join(parts)).rstrip().replace("\n", "\n    ")
         second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         return f"{second}.{int(record.msecs):03}Z {record.levelname:<7} {self._process:<4} {text}"

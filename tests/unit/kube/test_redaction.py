@@ -1,10 +1,11 @@
 """Credentials are masked, and nothing else changes."""
 
 import json
+import shlex
 
 import pytest
 
-from meshproof.kube.redaction import redact, register
+from meshproof.kube.redaction import redact, redact_log, register
 from meshproof.storage.files import read_bytes
 
 
@@ -28,6 +29,16 @@ from meshproof.storage.files import read_bytes
         "authorization: bearer canary",
         "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,AB\n\ncanary",
         "k3s server --token canary",
+        "Set-Cookie: session=canary; Path=/; HttpOnly",
+        "Cookie: tenant=system; session=canary",
+        "curl -b session=CIGAcanary0123456789== https://db:8080",
+        "Authorization: Splunk canary",
+        "curl -H 'DD-API-KEY: canary' https://example.net",
+        "{'X-Api-Key': 'canary'}",
+        "cockroach start --log='sinks: {http-servers: {a: {headers: {X-Team: canary, B: \"a, canary\"}}}}' --join=a",
+        'cockroach start --log="{headers: {A: ${A}, X-Team: \\"canary\\"}}" --join=a',
+        '--log={"sinks":{"http-servers":{"a":{"headers":{"X-Team":"canary"}}}}}',
+        "--log=sinks:\n  a:\n    headers:\n      X-Team: canary\n      B: 'canary'\n    channels: all",
         'protocol bgp Node_10 { password "canary"; }',
         "CREATE USER a WITH PASSWORD 'canary'",
         "{'Authorization': 'Bearer canary'}",
@@ -52,6 +63,7 @@ def test_masks_credentials_in_text_and_nested_json(text):
     [
         'password == "x" && secret=="y" && password=="z"',
         "k8s:token=abc",
+        "nginx.ingress.kubernetes.io/session-cookie: route",
         "PGPASSWORD=$(cat /p) cockroach start --password-file=/p --ca-key=/ca.key",
         'password authentication failed for user "root"',
         '{"secret": "cockroachdb.node", "password": "/path", "matchLabels": {"token": "a"}}',
@@ -66,3 +78,26 @@ def test_preserves_recorded_facts(pytestconfig):
     files = list(pytestconfig.rootpath.glob("tests/recordings/*/facts/*"))
     assert files
     assert [file for file in files if redact(text := read_bytes(file).decode()) != text] == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"user": "app", "password": "canary"}',
+        '{"db": {"apiKey":"canary", "access_token" : "canary", "Cookie": "a=canary"}}',
+        '{"env": [{"name": "PGPASSWORD", "value": "canary"}]}',
+        '[{"value":"canary","name":"db_password"}]',
+        "rejected {'name': 'DD_API_KEY', 'value': 'canary'}",
+        "- name: PGPASSWORD\n  value: canary",
+        json.dumps({"last-applied-configuration": json.dumps({"password": "canary"})}),
+    ],
+)
+def test_the_log_also_masks_fields_by_name(text):
+    assert "canary" not in redact_log(text)
+
+
+@pytest.mark.parametrize("header", ["Authorization: Splunk canary", 'X-Api-Key: \\"canary\\"', "Cookie: 'a=canary'"])
+def test_a_masked_start_command_keeps_its_other_arguments(header):
+    masked = redact(f'cockroach start --log="{{headers: {{{header}}}}}" --join=a')
+    assert "canary" not in masked
+    assert shlex.split(masked)[3:] == ["--join=a"]
