@@ -1,7 +1,7 @@
 """The node pairs of the loss, latency, throughput and idle probes, and the limits relative to the node baseline."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from itertools import combinations
@@ -22,6 +22,9 @@ Value = TypeVar("Value")
 MAX_PEERS = 4
 """Peers of a node in each other region. Regions of up to this size are probed as a full mesh."""
 
+MAX_FAN_IN = 64
+"""Each peer costs a node over 100 entries of its connection table."""
+
 RTT_SPREAD_RATIO = 0.25
 """Paths between distant regions differ by more than a fixed budget."""
 
@@ -29,18 +32,23 @@ RTT_SPREAD_RATIO = 0.25
 def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePair]:
     """Pair every node, in both directions, with at least `peers` nodes of each other region, or all of them.
 
-    With more than one peer, the nodes of a region also form a ring, which separates a node from its region's uplink.
+    A node has up to about `MAX_FAN_IN` peers per region, so those of a much larger one get fewer, or none. If so,
+    or with more than one peer, a region's nodes also form a ring, which separates a node from its region's uplink.
     """
     regions = grouped((node[0], node) for node in sorted(nodes))
-    links = [
-        (first[index % len(first)], second[(index + step) % len(second)])
-        for first, second in combinations(regions.values(), 2)
-        for index in range(max(len(first), len(second)))
-        for step in range(peers)
-    ]
-    if peers > 1:
+    links = [link for first, second in combinations(regions.values(), 2) for link in _links(first, second, peers)]
+    sizes = [len(each) for each in regions.values()]
+    if peers > 1 or max(sizes, default=0) > MAX_FAN_IN * min(sizes, default=0):
         links += [(ring[index - 1], node) for ring in regions.values() for index, node in enumerate(ring)]
     return list(dict.fromkeys(NodePair(*ends) for a, b in links if a != b for ends in ((a, b), (b, a))))
+
+
+def _links(first: Sequence[NodeKey], second: Sequence[NodeKey], peers: int) -> Iterator[tuple[NodeKey, NodeKey]]:
+    smaller, larger = sorted((len(first), len(second)))
+    limit = MAX_FAN_IN * smaller
+    for index in range(min(larger, limit)):
+        for step in range(max(1, min(peers, limit // larger))):
+            yield first[index % len(first)], second[(index + step) % len(second)]
 
 
 def affordable_pairs(nodes: Iterable[NodeKey], limit: float) -> list[NodePair]:

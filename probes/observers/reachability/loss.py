@@ -1,11 +1,13 @@
 """Collect the fact family "loss": lost packets and failing flows between the pods of every node."""
 
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from math import ceil
 
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
+from meshproof.model.formatting import NodeKey
 from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
@@ -24,6 +26,9 @@ SECOND_ROUND = (3 * FLOWS, 10, 10 * DATAGRAMS)
 
 MAX_SEGMENTS = 30
 MAX_HOST_PAIRS = 8
+MAX_REPEATS_PER_NODE = 48
+"""Pairs. A node may be losing packets because its connection table is full."""
+
 TIMEOUT_S = 1.8
 """Allows for one SYN retransmission."""
 
@@ -43,11 +48,20 @@ def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
         segments = SEGMENTS
     first = _sample(prober, pairs, FLOWS, segments, DATAGRAMS)
     lossy = [sample.pair for sample in sorted(first, key=_losses, reverse=True) if _losses(sample)]
-    again = [*prober.between_hosts(lossy[:MAX_HOST_PAIRS]), *lossy]
+    again = [*prober.between_hosts(lossy[:MAX_HOST_PAIRS]), *limit_per_node(lossy)]
     again = again[: prober.affordable("loss repeats", _cost(*SECOND_ROUND))]
     second = _sample(prober, again, *SECOND_ROUND)
     sent = len(first) * _cost(FLOWS, segments, DATAGRAMS) + len(second) * _cost(*SECOND_ROUND)
     return PacketLoss((*first, *second), sent, tuple(prober.gaps))
+
+
+def limit_per_node(pairs: Iterable[NodePair]) -> Iterator[NodePair]:
+    """Yield the pairs until one of their nodes is in `MAX_REPEATS_PER_NODE` of them."""
+    counts = Counter[NodeKey]()
+    for pair in pairs:
+        if max(counts[pair.source], counts[pair.target]) < MAX_REPEATS_PER_NODE:
+            counts.update((pair.source, pair.target))
+            yield pair
 
 
 def _cost(flows: int, segments: int, datagrams: int) -> int:
