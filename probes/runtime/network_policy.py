@@ -1,7 +1,7 @@
 """Build the network policies that admit the traffic of a run's own pods in a cluster that denies by default.
 
-They never select a pod with the database's label, so database test pods have the same policy as the real ones. Inside
-the mesh they allow every port and protocol: a probe that is dropped at our own pod would hide a hole at its other end.
+They never select a pod with the database's label, so database test pods have the same policy as the real ones. With
+pods and nodes they allow every port and protocol: a probe that our own pod drops would hide a hole at its other end.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -25,15 +25,15 @@ from meshproof.probes.runtime.permissions import installed_name
 from meshproof.probes.runtime.rbac import installed_metadata
 from meshproof.probes.runtime.workloads import client_namespace, look_alike_namespace
 
-CALICO_ORDER = 999
-"""Just before NetworkPolicy (1000). Deny rules of a lower order are deliberate, and keep their precedence."""
+OVERRIDING_ORDER = 999
+"""Just before NetworkPolicy (1000). Without an order, Calico evaluates a policy after all that have one."""
 
 API_SERVER_PORTS = (443, 6443)
 
 
 @dataclass(frozen=True)
 class Destination:
-    """A port that may be outside the mesh. `address` is "" if it is not known in advance."""
+    """A port that may be outside the mesh. `address` is an IP or a CIDR, or "" if it is not known in advance."""
 
     protocol: str
     port: int
@@ -73,6 +73,7 @@ def network_policies(
     engine: Engine | None = None,
     calico_group: str = STORED_GROUP,
     api_servers: Sequence[Destination] = (),
+    overriding: bool = False,
 ) -> list[KubeObject]:
     """Return the policies for one region's cluster, which is not contacted. All are namespaced.
 
@@ -83,6 +84,7 @@ def network_policies(
         engine: whose policy kind to use; by default that of the planned CNI.
         calico_group: the API group for Calico's kind.
         api_servers: the endpoints of the Service `kubernetes`, which may be outside the mesh.
+        overriding: the user has consented to precedence over Calico's Deny rules.
     """
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return []
@@ -97,7 +99,7 @@ def network_policies(
             case Engine.CALICO:
                 kind = {"apiVersion": f"{calico_group}/{VERSIONS[calico_group]}", "kind": "NetworkPolicy"}
                 name = DEFAULT_TIER_PREFIX + name if calico_group == STORED_GROUP else name
-                spec = _calico_spec(allowance, directions)
+                spec = ({"order": OVERRIDING_ORDER} if overriding else {}) | _calico_spec(allowance, directions)
             case Engine.CILIUM:
                 kind = {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy"}
                 spec = _cilium_spec(allowance, directions)
@@ -111,8 +113,8 @@ def network_policies(
 def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -> Iterator[_Allowance]:
     plan = fleet.plan
     ipv6 = (each.ipv6_pod_cidr for each in plan.regions if each.ipv6_pod_cidr)
-    mesh = list(dict.fromkeys(map(str, (*plan.pod_cidrs, *plan.underlay_cidrs, *ipv6))))
-    destinations = list(dict.fromkeys((*_destinations(plan), *api_servers)))
+    mesh = list(dict.fromkeys(map(str, (*plan.pod_cidrs, *plan.node_cidrs, *ipv6))))
+    destinations = list(dict.fromkeys((*_destinations(plan), *api_servers, *_in_vpcs(plan, api_servers))))
     excluded: dict[str, str | None] = {NOT_ADMITTED: None}
     if plan.policy and plan.protects_database:
         excluded |= plan.policy.role(DATABASE).labels
@@ -145,6 +147,14 @@ def _destinations(plan: Plan) -> Iterator[Destination]:
             yield Destination(flow.protocol.upper(), flow.port, target.address)
 
 
+def _in_vpcs(plan: Plan, api_servers: Sequence[Destination]) -> Iterator[Destination]:
+    """Yield what may be at an unknown address beside the nodes: a load balancer for SQL, and the API server."""
+    ports = [*([plan.database.sql_port] if plan.database else []), *([] if api_servers else API_SERVER_PORTS)]
+    for cidr in plan.underlay_cidrs:
+        if cidr not in plan.node_cidrs:
+            yield from (Destination("TCP", port, str(cidr)) for port in ports)
+
+
 def _kubernetes_spec(allowance: _Allowance, directions: Sequence[Direction]) -> KubeObject:
     # With some CNIs, an ipBlock does not match the pods of the cluster.
     peers = [{"namespaceSelector": {}}, *_ip_blocks(allowance.mesh)]
@@ -174,7 +184,6 @@ def _calico_spec(allowance: _Allowance, directions: Sequence[Direction]) -> Kube
     for key, value in allowance.pods.excluded.items():
         terms.append(f"!has({key})" if value is None else f"{key} != '{value}'")
     return {
-        "order": CALICO_ORDER,
         "selector": " && ".join(terms),
         "types": [each.value.title() for each in directions],
         **_sections(directions, ingress=ingress, egress=egress),

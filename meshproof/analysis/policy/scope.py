@@ -38,7 +38,7 @@ from meshproof.analysis.scope import (
     mesh_namespaces,
 )
 from meshproof.model.facts import Gap, Policies, PolicyEndpoint, PolicyObject, PolicyScope, PolicyService
-from meshproof.model.fleet import Fleet
+from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.flows import FlowEnd
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE, Plan
@@ -125,10 +125,11 @@ def _planned_subjects(fleet: Fleet) -> Iterator[Endpoint]:
     """Yield the subjects that need not exist at this moment: test pods, DNS servers, and a pod of each role."""
     plan = fleet.plan
     added = dict(fleet.pod_settings.labels)
+    timers = [fleet.outage_namespace] if Capability.DISRUPTION in fleet.capabilities else []
     for region in plan.regions:
         pod = Endpoint("planned", EndpointKind.POD, region.pod_cidrs[0][-1], region.name, service_account="default")
         yield replace(pod, namespace=plan.dns.namespace, labels=dict([DNS_LABEL]))
-        for namespace in _test_namespaces(fleet):
+        for namespace in (*_test_namespaces(fleet), *timers):
             yield replace(pod, namespace=namespace, labels=added)
         for role in declared_roles(plan):
             labels = intent_of(plan).labels(role.name, region.name) if role.name else {}

@@ -5,7 +5,7 @@ These commands set up those accounts, and so need more permissions than they hav
 
 import re
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -94,6 +94,7 @@ def _account(_context: click.Context, _parameter: click.Parameter, value: str | 
 @click.option("--no-namespace", is_flag=True, help="Omit the Namespace, because you manage it yourself.")
 @click.option("--no-admission-policy", is_flag=True, help="Omit the policy that admits only the probe pods.")
 @click.option("--no-network-policy", is_flag=True, help="Omit the network policies that allow the probes' traffic.")
+@click.option("--override-deny", metavar="POLICY", multiple=True, help="Let them override its Deny rules. Repeatable.")
 @click.option("--calico-v3", is_flag=True, help="Print Calico's policies in projectcalico.org/v3, for native v3 CRDs.")
 @click.option(
     "--serviceaccount",
@@ -112,6 +113,7 @@ def rbac(
     no_namespace: bool,
     no_admission_policy: bool,
     no_network_policy: bool,
+    override_deny: tuple[str, ...],
     calico_v3: bool,
     serviceaccount: manifest.Account | None,
     kubeconfig_path: Path | None,
@@ -157,7 +159,9 @@ def rbac(
 
     def printed(region: str) -> list[KubeObject]:
         group = SERVED_GROUP if calico_v3 else STORED_GROUP
-        policies = network_policies(fleet, region, only=_timer_traffic(fleet), calico_group=group)
+        policies = network_policies(
+            fleet, region, only=_timer_traffic(fleet), calico_group=group, overriding=bool(override_deny)
+        )
         return objects(region) + ([] if no_network_policy else policies)
 
     warning = list(_warning(fleet, restricted=not no_admission_policy))
@@ -165,6 +169,8 @@ def rbac(
         first, *others = (printed(each.region) for each in handles)
         if any(each != first for each in others):
             raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
+        if not no_network_policy:
+            warning.append("Network policies can override Deny rules. Only --apply checks that, and asks for consent.")
         click.echo("\n".join(f"# {line}" for line in warning))
         click.echo(yaml.safe_dump_all(first, sort_keys=False, explicit_start=True, width=120), nl=False)
         return
@@ -187,7 +193,7 @@ def rbac(
             applied = objects(handle.region, agents, database_names(fleet, cluster))
             deleted = manifest.apply(cluster, account.namespace, applied)
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
-    _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy)
+    _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy, consent=override_deny)
 
 
 def _require_no_outage(handles: Sequence[ClusterHandle]) -> None:
@@ -217,16 +223,17 @@ def _timer_traffic(fleet: Fleet) -> set[tuple[str, Direction]] | None:
     return {(fleet.outage_namespace, Direction.EGRESS)} if Capability.DISRUPTION in fleet.capabilities else None
 
 
-def _admit_probes(fleet: Fleet, *, revoke: bool) -> None:
+def _admit_probes(fleet: Fleet, *, revoke: bool, consent: Sequence[str]) -> None:
     """Apply the network policies that each cluster needs. Elsewhere they would only isolate the probe pods."""
     traffic = None
     if Capability.PROBE_PODS in fleet.effective_capabilities and not revoke:
         with closing(Clusters(fleet, "rbac")) as clusters:
-            traffic = ProbeTraffic(fleet, read_policies(clusters))
+            traffic = ProbeTraffic(fleet, read_policies(clusters), overriding=bool(consent))
     for handle in fleet.clusters:
         region = handle.region
         with administrator(handle) as cluster:
             policies = _needed_policies(fleet, region, cluster, traffic) if traffic else []
+            _require_consent(region, traffic.overridden(region, policies) if traffic else {}, consent)
             deleted = manifest.apply_network_policies(cluster, manifest.account_of(fleet).namespace, policies)
         for each in policies:
             click.echo(f"{region}: applied {each['kind']} {each['metadata']['namespace']}/{each['metadata']['name']}")
@@ -254,7 +261,21 @@ def _needed_policies(fleet: Fleet, region: str, cluster: Cluster, traffic: Probe
         engine=traffic.engine(region),
         calico_group=calico_group(cluster),
         api_servers=list(_api_servers(cluster)),
+        overriding=traffic.overriding,
     )
+
+
+def _require_consent(region: str, overridden: Mapping[str, Sequence[str]], consent: Sequence[str]) -> None:
+    if missing := [policy for policy in overridden if policy not in consent]:
+        options = " ".join(f"--override-deny {policy}" for policy in missing)
+        raise ProvisionError(
+            "the network policies for the probes would override Deny rules, so they were not updated",
+            where=region,
+            observed=", ".join(rule for policy in missing for rule in overridden[policy]),
+            remedy=f"keep the rules in effect with a Calico order below 999, or consent with {options}",
+        )
+    for rules in overridden.values():
+        click.echo(f"{region}: overriding {', '.join(rules)}")
 
 
 def _api_servers(cluster: Cluster) -> Iterator[Destination]:

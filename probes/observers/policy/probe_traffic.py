@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
 from meshproof.analysis.formation.members import client_regions, database_of
+from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.rules import DEFAULT_TIER
 from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_pods
 from meshproof.analysis.policy.conformance.observed import database_pods, format_protocol_port
@@ -28,9 +29,11 @@ from meshproof.analysis.policy.model import (
     PolicySnapshot,
     Protocol,
 )
+from meshproof.analysis.policy.overrides import overridden_rules
 from meshproof.analysis.policy.probe_policies import is_probe_policy
 from meshproof.analysis.policy.read import ApiObject, snapshot_of
-from meshproof.kube.labels import OWNED, ROLE
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.labels import OUTAGE, OWNED, ROLE
 from meshproof.model.facts import Gap, Participant, PeerKind, Policies, PolicyObject
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, grouped
@@ -85,9 +88,13 @@ class Obstacle:
 
 
 class ProbeTraffic:
-    """Evaluates a sample of the probes' IPv4 flows, between pods that need not exist yet. It contacts no cluster."""
+    """Evaluates a sample of the probes' IPv4 flows, between pods that need not exist yet. It contacts no cluster.
 
-    def __init__(self, fleet: Fleet, policies: Policies) -> None:
+    `overriding` is that of `network_policies`.
+    """
+
+    def __init__(self, fleet: Fleet, policies: Policies, *, overriding: bool = False) -> None:
+        self.overriding = overriding
         self._fleet = fleet
         self._policies = policies
         self._snapshot = snapshot_of(policies, fleet.plan)
@@ -110,7 +117,7 @@ class ProbeTraffic:
                 action = ""
             else:
                 decision = remaining
-                action = _owner_action(need, remaining)
+                action = self._consent_action(need) or _owner_action(need, remaining)
             fatal = need.essential and not decision.unresolved
             denials.append(((_describe_decider(decision), action), replace(need, essential=fatal)))
         obstacles = [
@@ -174,6 +181,30 @@ class ProbeTraffic:
             return Engine.KUBERNETES
         return self._snapshot.engine
 
+    def overridden(self, region: str, manifest: Sequence[KubeObject]) -> dict[str, list[str]]:
+        """Return the paths of the Deny rules over which our policies would take precedence, by that of their policy."""
+        own = [_as_fact(region, _in_comparable_kind(each)) for each in manifest]
+        names = {(each.namespace, each.name) for each in own}
+        pods = [
+            pod
+            for namespace in sorted({each.namespace for each in own})
+            for pod in self._sample.own_pods(region, namespace)
+        ]
+        snapshot = self._sample.restrict(self._snapshot_with(own))
+        view = ClusterView(snapshot, region)
+        paths = [
+            each.path for each in snapshot.policies if each.cluster == region and (each.namespace, each.name) in names
+        ]
+        rules = {rule for pod, path in product(pods, paths) for rule in overridden_rules(view, pod, path)}
+        return dict(grouped(sorted(rules)))
+
+    def _consent_action(self, need: _Need) -> str:
+        """Return how to admit a flow that only the order of our policy keeps out; "" for any other."""
+        decision = self._with_overriding_manifest.decide_direction(need.flow, need.direction)
+        if decision.unresolved or not decision.allowed:
+            return ""
+        return f"exclude the pods with the label {OWNED}=true from it, or consent with `meshproof rbac --override-deny`"
+
     def _denials(self, evaluator: Evaluator, region: str) -> Iterator[tuple[_Need, DirectionDecision]]:
         for need in self._sample.needs(region, self._as_is):
             decision = evaluator.decide_direction(need.flow, need.direction)
@@ -182,25 +213,46 @@ class ProbeTraffic:
 
     @cached_property
     def _without_manifest(self) -> Evaluator:
-        return self._evaluator_with(())
+        return self._sample.evaluator(self._snapshot_with(()))
 
     @cached_property
     def _with_manifest(self) -> Evaluator:
-        added = []
-        for region in (each.name for each in self._fleet.plan.regions):
-            for each in network_policies(self._fleet, region, only=self.restricted(region), engine=self.engine(region)):
-                names = each["metadata"]["namespace"], each["metadata"]["name"]
-                added.append(PolicyObject(region, each["kind"], each["apiVersion"], *names, json.dumps(each)))
-        return self._evaluator_with(added)
+        return self._manifest_evaluator(overriding=self.overriding)
 
-    def _evaluator_with(self, own: Iterable[PolicyObject]) -> Evaluator:
-        """Return an evaluator in which `own` replaces the policies of this installation."""
+    @cached_property
+    def _with_overriding_manifest(self) -> Evaluator:
+        return self._manifest_evaluator(overriding=True)
+
+    def _manifest_evaluator(self, *, overriding: bool) -> Evaluator:
+        added: list[PolicyObject] = []
+        for region in (each.name for each in self._fleet.plan.regions):
+            only, engine = self.restricted(region), self.engine(region)
+            manifest = network_policies(self._fleet, region, only=only, engine=engine, overriding=overriding)
+            added += (_as_fact(region, each) for each in manifest)
+        return self._sample.evaluator(self._snapshot_with(added))
+
+    def _snapshot_with(self, own: Iterable[PolicyObject]) -> PolicySnapshot:
+        """Return a snapshot in which `own` replaces the policies of this installation."""
         objects = list(own)
         for each in self._policies.objects:
             labels = ApiObject(each.region, json.loads(each.document)).labels
-            if labels.get(INSTALLATION) != self._fleet.probe_namespace:
+            if labels.get(INSTALLATION) not in (self._fleet.probe_namespace, self._fleet.outage_namespace):
                 objects.append(each)
-        return self._sample.evaluator(snapshot_of(replace(self._policies, objects=tuple(objects)), self._fleet.plan))
+        return snapshot_of(replace(self._policies, objects=tuple(objects)), self._fleet.plan)
+
+
+def _as_fact(region: str, policy: KubeObject) -> PolicyObject:
+    names = policy["metadata"]["namespace"], policy["metadata"]["name"]
+    return PolicyObject(region, policy["kind"], policy["apiVersion"], *names, json.dumps(policy))
+
+
+def _in_comparable_kind(policy: KubeObject) -> KubeObject:
+    """Widen a CiliumNetworkPolicy to a NetworkPolicy that allows everything. Both precede the baseline tier."""
+    if not policy["apiVersion"].startswith(CILIUM_GROUP):
+        return policy
+    rules: KubeObject = {each.value: [{}] for each in Direction if each.value in policy["spec"]}
+    spec = {"podSelector": policy["spec"]["endpointSelector"], "policyTypes": [each.title() for each in rules], **rules}
+    return policy | {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "spec": spec}
 
 
 class _Sample:
@@ -233,10 +285,23 @@ class _Sample:
 
     def evaluator(self, snapshot: PolicySnapshot) -> Evaluator:
         """Return an evaluator of the snapshot's policies that knows only these endpoints."""
+        return Evaluator(self.restrict(snapshot))
+
+    def restrict(self, snapshot: PolicySnapshot) -> PolicySnapshot:
+        """Return the snapshot with only these endpoints, and with the probe namespace."""
         name = self._fleet.probe_namespace
         labels = temporary_namespace(self._fleet)["metadata"]["labels"] | {"kubernetes.io/metadata.name": name}
         namespaces = {(region, name): labels for region in self._probes} | dict(snapshot.namespaces)
-        return Evaluator(replace(snapshot, endpoints=tuple(self._endpoints), namespaces=namespaces))
+        return replace(snapshot, endpoints=tuple(self._endpoints), namespaces=namespaces)
+
+    def own_pods(self, region: str, namespace: str) -> Iterator[Endpoint]:
+        """Add and yield a pod of each kind that a run may create in a namespace."""
+        policy, labels = self._fleet.plan.policy, self._test_pods[region].labels
+        yield self._probe_pod("own probe pods", region, namespace)
+        yield self._pod("own test pods", region, namespace, labels)
+        yield self._pod("outage timers", region, namespace, {**dict(self._fleet.pod_settings.labels), OUTAGE: "timer"})
+        for role in policy.roles if policy else ():
+            yield self._pod(f"{role.name} test pods", region, namespace, {**labels, **role.labels})
 
     def needs(self, region: str, current: Evaluator) -> Iterator[_Need]:
         """Yield what a region's policies must allow. `current` tells whether its DNS serves the database."""

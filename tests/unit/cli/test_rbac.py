@@ -2,16 +2,18 @@
 
 from collections import namedtuple
 from contextlib import nullcontext
+from dataclasses import replace
 from itertools import product
 from unittest.mock import Mock
 
 import pytest
 import yaml
 
+from meshproof.cli.commands import access
 from meshproof.cli.main import main
 from meshproof.kube.errors import ApiError
 from meshproof.model.facts import Policies
-from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.plan import Cni
 from meshproof.model.tier import Tier
 from meshproof.probes.preflight import database_names, roles
@@ -22,6 +24,7 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import lease
 from tests.paths import ROOT
 from tests.topologies import vary
+from tests.unit.probes.observers.policy.test_probe_traffic import DENY, calico, fleet_of, stored
 
 Grant = namedtuple("Grant", "verb group resource name namespace")
 SAMPLES = ["aws-calico", "azure-cilium"]
@@ -315,3 +318,25 @@ def test_every_namespace_with_probe_pods_has_a_quota(manifest):
     assert quotas.keys() == {each.namespace for each in writes(objects)}
     assert quotas["trials"]["scopeSelector"]["matchExpressions"][0]["values"] == [priority["metadata"]["name"]]
     assert (priority["value"] < 0, priority["preemptionPolicy"]) == (True, "Never")
+
+
+@pytest.mark.parametrize("disruption", [False, True])
+def test_no_deny_is_overridden_until_each_has_consent(monkeypatch, capsys, disruption):
+    fleet = fleet_of(Cni.CALICO_BGP)
+    capabilities = fleet.capabilities - (set() if disruption else {Capability.DISRUPTION})
+    fleet = replace(fleet, clusters=(ClusterHandle("us-east-1", "", ""),), capabilities=capabilities)
+    denials = calico("last", egress=DENY), calico("guard", order=2000, egress=DENY)
+    for each in denials:
+        del each["spec"]["namespaceSelector"]
+    cluster, apply = Mock(**{"get.return_value": {}, "items.return_value": []}), Mock(return_value=[])
+    monkeypatch.setattr(access, "read_policies", lambda _: stored(*denials))
+    monkeypatch.setattr(access, "administrator", lambda _: nullcontext(cluster))
+    monkeypatch.setattr(access.manifest, "apply_network_policies", apply)
+
+    for consent, missing in (((), "gnp/last"), (("gnp/last",), "gnp/guard")):
+        with pytest.raises(ProvisionError, match=f"consent with --override-deny {missing}$"):
+            access._admit_probes(fleet, revoke=False, consent=consent)
+    apply.assert_not_called()
+    access._admit_probes(fleet, revoke=False, consent=("gnp/last", "gnp/guard"))
+    assert [each["spec"]["order"] for each in apply.call_args.args[2]] == [999]
+    assert "overriding gnp/guard/egress/0" in capsys.readouterr().out

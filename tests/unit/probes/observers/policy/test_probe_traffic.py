@@ -90,7 +90,7 @@ def manifest(cni):
     ("cni", "policy"),
     [
         *DEFAULT_DENY.items(),
-        (CALICO, calico("lockdown", order=1000, ingress=DENY, egress=DENY)),
+        (CALICO, calico("lockdown")),
         (CALICO, DEFAULT_DENY[NATIVE]),
         (CILIUM, DEFAULT_DENY[NATIVE]),
     ],
@@ -300,3 +300,62 @@ def test_a_default_deny_is_found_before_the_probe_namespace_exists():
     policy["spec"]["namespaceSelector"] = f"kubernetes.io/metadata.name == '{PROBES}'"
     facts = world.without(stored(policy), "namespaces", lambda each: each.name == PROBES)
     assert ProbeTraffic(fleet_of(CALICO), restrict_policies(facts, fleet_of(CALICO))).obstacles(EAST)
+
+
+def deny_egress(cidr, order=None, **destination):
+    rule = {"action": "Deny", "protocol": "TCP", "destination": {"nets": [cidr], **destination}}
+    return calico("guard", egress=[rule], **({"order": order} if order else {}))
+
+
+BASELINE = document(
+    "policy.networking.k8s.io/v1alpha2",
+    "ClusterNetworkPolicy",
+    "guard",
+    **ADMIN["spec"],
+    tier="Baseline",
+)
+LATE_TIER = document("projectcalico.org/v3", "Tier", "late", order=2_000_000)
+
+
+@pytest.mark.parametrize(
+    ("cni", "policies", "by_default", "if_overriding"),
+    [
+        (CALICO, [], False, False),
+        (CALICO, [deny_egress("203.0.113.9/32", 100)], False, False),
+        (CALICO, [deny_egress("203.0.113.9/32", 999)], False, True),
+        (CALICO, [deny_egress("203.0.113.9/32", 2000, ports=[53])], False, True),
+        (CALICO, [deny_egress("203.0.113.9/32", ports=[53])], True, True),
+        (CALICO, [deny_egress("203.0.113.9/32", ports=[25])], False, False),
+        (CALICO, [calico("guard", ingress=DENY)], True, True),
+        (CALICO, [calico("guard", selector="app == 'web'", ingress=DENY)], False, False),
+        (CALICO, [LATE_TIER, calico("guard", tier="late", order=1, egress=DENY)], True, True),
+        (CILIUM, [cilium("guard", egressDeny=[{"toEntities": ["world"]}])], False, False),
+        (CILIUM, [BASELINE], True, True),
+        (NATIVE, [BASELINE], True, True),
+        (NATIVE, [ADMIN], False, False),
+    ],
+)
+def test_each_deny_that_the_manifest_would_override_is_named(cni, policies, by_default, if_overriding):
+    facts = replace(
+        stored(DEFAULT_DENY[cni], *policies), settings=((EAST, "enable-k8s-cluster-network-policy", "true"),)
+    )
+    traffic = ProbeTraffic(fleet_of(cni), facts)
+    for overriding, expected in ((False, by_default), (True, if_overriding)):
+        found = traffic.overridden(EAST, network_policies(fleet_of(cni), EAST, overriding=overriding))
+        assert [path.rpartition("/")[2] for path in found] == (["guard"] if expected else [])
+
+
+def test_an_explicit_deny_keeps_the_probes_out_until_the_user_consents():
+    fleet, policy = fleet_of(CALICO), calico("lockdown", order=1000, ingress=DENY, egress=DENY)
+    obstacles = ProbeTraffic(fleet, stored(policy, *manifest(CALICO))).obstacles(EAST)
+    assert {(each.fatal, "--override-deny" in each.owner_action) for each in obstacles} == {(True, True)}
+    assert not ProbeTraffic(fleet, stored(policy, *network_policies(fleet, EAST, overriding=True))).obstacles(EAST)
+
+
+@pytest.mark.parametrize("cni", Cni)
+def test_other_hosts_of_the_vpc_are_not_opened(cni):
+    snapshot = snapshot_of(stored(DEFAULT_DENY[cni], *manifest(cni)), fleet_of(cni).plan)
+    pod = Endpoint("pod", EndpointKind.POD, world.address(EAST, 99), EAST, PROBES, labels=OURS)
+    host = Endpoint("host", EndpointKind.EXTERNAL, PLAN.region(EAST).networks[0][-2])
+    evaluator = Evaluator(replace(snapshot, endpoints=(pod,)))
+    assert [evaluator.decide(Flow(pod, host, Protocol.TCP, port)).egress.allowed for port in (22, SQL)] == [False, True]

@@ -1,0 +1,41 @@
+"""Find the Deny rules over which an allow-only policy of the default tier takes precedence.
+
+Those are Calico's rules that are evaluated later and, with any engine, those of Kubernetes' baseline tier. Cilium's own
+deny rules always win.
+"""
+
+from collections.abc import Iterator
+
+from meshproof.analysis.policy.calico.cluster_view import ClusterView, EnforcementStage
+from meshproof.analysis.policy.calico.rules import CalicoAction, CalicoPolicy, CalicoRule
+from meshproof.analysis.policy.model import Direction, Endpoint
+
+
+def overridden_rules(view: ClusterView, pod: Endpoint, path: str) -> Iterator[tuple[str, str]]:
+    """Yield (policy path, rule path) of each Deny rule that the policy at `path` may override for a pod of the view."""
+    position = view.position_of(pod)
+    assert position is not None
+    for direction in Direction:
+        tiers = view.applicable_policies(position, direction, EnforcementStage.NORMAL)
+        ordered = [policy for _, policies in tiers for policy in policies]
+        own = next((each for each in ordered if each.policy.path == path), None)
+        if own is None:
+            continue
+        for other in _not_before(own, ordered):
+            for rule in other.rules.get(direction, ()):
+                if rule.action is CalicoAction.DENY and any(_may_overlap(rule, each) for each in own.rules[direction]):
+                    yield other.policy.path, rule.name
+
+
+def _not_before(own: CalicoPolicy, ordered: list[CalicoPolicy]) -> list[CalicoPolicy]:
+    """Include the policies of the same order, because Calico's releases break ties differently."""
+    ranks = [(each.tier, each.order) for each in ordered]
+    return ordered[ranks.index((own.tier, own.order)) :]
+
+
+def _may_overlap(deny: CalicoRule, allow: CalicoRule) -> bool:
+    """Selectors are ignored: what they match can change at any time."""
+    addresses = deny.peer.nets & allow.peer.nets or deny.peer.nets_v6 & allow.peer.nets_v6
+    named_ports = deny.destination.ports and deny.destination.ports.names
+    ports = named_ports or deny.destination.port_numbers & allow.destination.port_numbers
+    return bool(deny.protocols & allow.protocols and addresses and ports)
