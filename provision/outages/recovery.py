@@ -120,7 +120,7 @@ class Recovery:
             yield
         except OutageError as error:
             if drop_command:
-                error.remedy = "; ".join(filter(None, (error.remedy, f"to drop the record instead: {drop_command}")))
+                error.remedy = f"{error.remedy or 'fix that, and try again'}; to drop the record instead: {drop_command}"
             self.errors.append(error)
 
     def heal_journal(self, journal: Journal) -> None:
