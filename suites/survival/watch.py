@@ -13,7 +13,7 @@ from meshproof.model.facts.outage import CheckedHistory, Milestone, Outage
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
-from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
+from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude
 from meshproof.scenarios.watch.watcher import WatchResult
 from meshproof.suites.survival import test_control_plane, test_failover
 
@@ -34,6 +34,8 @@ def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None)
     if record.checked:
         verdicts["OPS-WATCH-003"] = _check_service(plan, result.totals)
         verdicts["DB-SURV-005"] = _check_durability(plan, record, record.checked)
+    elif plan.database and (pods := _check_service(plan, result.totals)).outcome is Outcome.VIOLATED:
+        verdicts["OPS-WATCH-003"] = pods  # without a login, the pods can show harm but not its absence
     if expected_loss:
         verdicts["OPS-WATCH-004"] = loss = _check_loss(record, expected_loss)
         if record.checked:
@@ -69,7 +71,7 @@ def _check_service(plan: Plan, totals: Totals) -> Verdict:
     limit = plan.budgets.rto.total_seconds()
     return conclude(
         expected=f"The database is degraded for at most {limit:g} s in total, and ends no worse than it started",
-        examined=found.examined if totals.slowest.throughput or found.violations else 0,
+        examined=found.examined if totals.slowest.throughput or found.violations or not_returned else 0,
         violations=not_returned + found.violations,
         gaps=_unobserved_gaps(totals) + found.gaps,
         what="service indicators",

@@ -96,7 +96,7 @@ class Totals:
                 if (seconds := end - start - overlap((start, end), lost[region])) > availability.MAX_SILENCE_S:
                     self.unobserved[region] = max(seconds, self.unobserved.get(region, 0.0))
         longest = 0.0
-        if record.engine:
+        if plan.database:
             expected = {region: interval for region in lost for interval in lost[region]}
             (until,) = record.times(Milestone.ENDED)
             longest = self._add_service(

@@ -167,7 +167,7 @@ class _Session:
         preflight.check(clusters)
         self.fleet = replace(self.fleet, identities=preflight.identify_clusters(clusters))
         ttl = (self.duration or MAX_DURATION) + self.fleet.plan.budgets.rejoin + POD_TTL
-        first_pods = sample_pods(clusters, clusters.regions) if self.fleet.database else []
+        first_pods = sample_pods(clusters, clusters.regions) if self.fleet.plan.database else []
         probe_set = _deploy(clusters, ttl, stack)
         tunnels = stack.enter_context(closing(Tunnels(clusters, probe_set)))
         database = workload = None
@@ -235,6 +235,8 @@ def _publish(report: Report) -> None:
     for row in compliance.requirements:
         if row.verdict is Outcome.MET:
             click.echo(escape_controls(f"{row.id:<13} {row.reason}"))
+    for remark in dict.fromkeys(remark for row in compliance.requirements for remark in row.remarks):
+        click.echo(escape_controls(f"{'Remark':<13} {remark}"))
     location = f"{report.run.display_path}/compliance.html"
     width = max(60, shutil.get_terminal_size().columns)
     click.echo("\n".join(format_summary(compliance, location, "", width, _markup)))

@@ -118,7 +118,7 @@ class ProbeMonitor:
         self._threads = [threading.Thread(target=self._sample_until_stopped, args=task, daemon=True) for task in tasks]
         for thread in self._threads:
             thread.start()
-        for region in self._clusters.regions if self._database else ():
+        for region in self._clusters.regions if self._clusters.fleet.plan.database else ():
             # `stop` does not wait for these: a request to the API server of a lost region can take minutes.
             threading.Thread(target=self._poll_pods, args=(region, self._samples, self._stopped), daemon=True).start()
         return self._samples

@@ -226,12 +226,12 @@ class Watcher:
 
     def _describe_missing_pods(self, region: str) -> list[str]:
         last = next((each for each in reversed(self._window.pods or ()) if each.region == region), None)
-        if self._workload and last and last.ready < (planned := database_of(self._plan).replicas_in(region)):
+        if self._plan.database and last and last.ready < (planned := database_of(self._plan).replicas_in(region)):
             return [f"{last.ready} of {planned} database pods Ready"]
         return []
 
     def _recent_indicators(self) -> list[Indicator]:
-        if not self._workload:
+        if not self._plan.database:
             return []
         recent = _recent(self._window)
         return measure_service(

@@ -253,3 +253,8 @@ def test_closing_ends_every_connection_and_every_relay(tunnels, api, listener):
         assert connection.recv(1) == b""
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(client.getpeername(), 5)
+
+
+@pytest.mark.parametrize(("pods", "responds"), [(("alpha",), True), ((), False)])
+def test_only_a_relay_answers_the_control(tunnels, pods, responds):
+    assert tunnels(pods=pods).responds(EAST) is responds

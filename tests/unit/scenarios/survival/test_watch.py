@@ -164,9 +164,10 @@ def test_unavailable_ranges_are_downtime_without_a_canary(world, until, unmet):
     assert world.watch() == unmet
 
 
-def test_a_region_whose_pods_never_return_is_worse_than_the_start(world):
+@pytest.mark.parametrize("fleet", [FLEET, replace(NETWORK_ONLY, plan=PLAN)], ids=["login", "no login"])
+def test_a_region_whose_pods_never_return_is_worse_than_the_start(world, fleet):
     world.lose(OutageMode.PODS, until=None)
-    assert world.watch(20) == {SQL: "violated"}
+    assert world.watch(20, fleet=fleet) == {SQL: "violated"}
     assert f"0 of 3 are Ready in {EAST} at the end" in world.verdicts[SQL].observed
     assert "0 of 3 database pods Ready" in world.states[-1][EAST]
 
@@ -244,7 +245,9 @@ def test_reports_of_a_loss(world, cli, capsys):
     world.lose(OutageMode.PODS)
     assert cli("--for=45s", f"--expect-loss={EAST}") == 0
     run = load_run(world.folder / "latest")
-    assert "PASSED: 9 of 9" in capsys.readouterr().out
+    output = capsys.readouterr().out
+    assert "PASSED: 9 of 9" in output
+    assert output.count(NO_CANARY) == 1
     assert f"Observed loss of {EAST}" in (run.folder / "compliance.html").read_text()
     assert f"{EAST}: lost" in (run.folder / "run.log").read_text()
     assert world.model.tables == {}
