@@ -7,6 +7,7 @@ from contextlib import closing
 from datetime import timedelta
 
 import pytest
+import yaml
 
 from meshproof.kube.labels import OWNED
 from meshproof.polling import poll
@@ -50,8 +51,12 @@ def test_a_worker_is_drained_during_a_run_and_a_watch(lab, kubectl, tmp_path):
     worker = f"{EAST}-node-3"
     on_worker = f"--field-selector=spec.nodeName={worker}"
     kubectl("delete", "pods", "-n", "default", on_worker)  # the lab's sample pods have no controller
-    argv = [sys.executable, "-m", "meshproof", "run", lab.folder.environment, "-m", "not disruptive", "-n0"]
-    argv += ["--port-scan=sample", f"--reports={tmp_path / 'run'}"]
+    document = yaml.safe_load(lab.folder.environment.read_text())
+    waiver = {"requirement": "DB-FORM-014", "reason": "Two regions cannot survive the loss of one.", "object": "*"}
+    document["waivers"].append(document["waivers"][0] | waiver)
+    (file := tmp_path / "env.yaml").write_text(yaml.safe_dump(document))
+    argv = [sys.executable, "-m", "meshproof", "run", file, "-m", "not disruptive", "-n0"]
+    argv += ["--gate=all", "--port-scan=sample", f"--reports={tmp_path / 'run'}"]
     returned = set()
 
     def has_ended(run):

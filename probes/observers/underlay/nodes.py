@@ -373,7 +373,7 @@ def _probe_public_addresses(clusters: Clusters, inventory: Inventory, port_plan:
     if not sources:
         return (), (), ()
     networks = clusters.networks()
-    public = public_nodes(networks, inventory.nodes)
+    public = public_nodes(networks, inventory.counted_nodes)
     gaps = [replace(gap, parts=("vantages",)) for gap in networks.gaps]
     port_probes: list[ExternalPortProbe] = []
     vantages: list[VantageKind] = []
