@@ -13,9 +13,10 @@ underlay:
   open_ports: []        # no SSH, and the API servers do not run on the nodes
   # probe_traffic: false  # if the firewall allows only the database's ports between the clusters
 
-# name and cluster_domain are `code` and `domain` in the chart's cockroachdb.crdbCluster.regions.
+# name is the region tier of the pods' locality: by default the cloud provider, then the Nodes' region.
+# cluster_domain is `domain` in the chart's cockroachdb.crdbCluster.regions.
 regions:
-  - name: us-east1
+  - name: gcp-us-east1
     context: gke_my-project_us-east1_cockroachdb
     cluster_domain: cluster.gke.gcp-us-east1
     node_cidr: 10.142.0.0/20
@@ -23,7 +24,7 @@ regions:
     service_cidr: 10.12.0.0/20
     node_count: 3
 
-  - name: us-west1
+  - name: gcp-us-west1
     context: gke_my-project_us-west1_cockroachdb
     cluster_domain: cluster.gke.gcp-us-west1
     node_cidr: 10.138.0.0/20
@@ -31,7 +32,7 @@ regions:
     service_cidr: 10.20.0.0/20
     node_count: 3
 
-  - name: us-central1
+  - name: gcp-us-central1
     context: gke_my-project_us-central1_cockroachdb
     cluster_domain: cluster.gke.gcp-us-central1
     node_cidr: 10.128.0.0/20
@@ -42,9 +43,9 @@ regions:
 # For a Helm release named cockroachdb. The TLS Secrets are discovered.
 database:
   namespaces:
-    us-east1: cockroach-ns
-    us-west1: cockroach-ns
-    us-central1: cockroach-ns
+    gcp-us-east1: cockroach-ns
+    gcp-us-west1: cockroach-ns
+    gcp-us-central1: cockroach-ns
   operator: cockroach-operator  # its Deployment, which is paused during a pod outage
   ports: {sql: 26257, rpc: 26258, http: 8080}
   replicas: 3

@@ -424,16 +424,32 @@ def _check_overlaps(environment: Environment) -> Iterator[Problem]:
     for (a_at, a_region, a), (b_at, b_region, b) in combinations(_planned_cidrs(environment), 2):
         if a_region is b_region and b_at[-1] == "pod_cidr" and _pods_share_vpc(environment, a_region):
             continue
+        shared_nodes = a_region is not b_region and a_at[-1] == b_at[-1] == "node_cidr"
+        if shared_nodes and not _selects_by_node_cidr(environment):
+            continue
         both_services = a_at[-1] == b_at[-1] == "service_cidr"
         if a.overlaps(b) and not (both_services and not environment.services_routed):
             same_vpc = a == b and a_at[-1] == b_at[-1] == "network"
             hint = "; if clusters share a VPC, omit network, or set underlay.global_vpc if all do" if same_vpc else ""
+            if shared_nodes:
+                hint = f"; clusters cannot share a node subnet with {_selects_by_node_cidr(environment)}"
             yield Problem(
                 b_at,
                 f"overlaps {a_at[-1]} {a} of {'the same region' if a_region is b_region else a_region.name}",
                 f"a CIDR that overlaps no other, in this or any other region{hint}",
                 str(b),
             )
+
+
+def _selects_by_node_cidr(environment: Environment) -> str:
+    """Return a setting that tells the regions' machines apart by `node_cidr` alone, or ""."""
+    settings = {
+        f"provider {environment.provider.kind}": environment.provider.kind != "attach",
+        "underlay.cloud_facts": environment.underlay.cloud_facts,
+        "outages.cloud": environment.outages.cloud,
+        "outages.partition_image": environment.outages.partition_image,
+    }
+    return next((name for name, value in settings.items() if value), "")
 
 
 def _pods_share_vpc(environment: Environment, region: RegionPlan) -> bool:

@@ -42,7 +42,7 @@ requirements:
     causes: [underlay-outage]
 
   NET-ADDR-005:
-    title: No node, pod or service CIDR overlaps another, except service CIDRs that are not routed.
+    title: No node, pod or service CIDR overlaps another, except shared node subnets and unrouted service CIDRs.
     severity: blocker
     confirm: ip-pools
     method:
@@ -53,7 +53,8 @@ requirements:
       met: >-
         CIDRs of different kinds or clusters are disjoint. Without `cni.services_routed`, an overlap of service CIDRs
         only produces a remark. A region's node and pod CIDRs may overlap if the VPC allocates pod addresses.
-      violated: Two CIDRs of different kinds or clusters overlap, and neither exception applies.
+        Clusters may share a node subnet.
+      violated: Two CIDRs of different kinds or clusters overlap, and no exception applies.
       inconclusive: A cluster's pools, blocks or configuration could not be read, or it has no enabled pool.
     remedy: >-
       Check `regions[].context`, `node_cidr`, `pod_cidr` and `service_cidr` in the environment file. If the file is
@@ -103,7 +104,7 @@ requirements:
     method:
       observation: Lists the nodes of every cluster and reads their InternalIP addresses.
       met: Every InternalIP lies in `regions[].node_cidr` of its region.
-      violated: A node has no InternalIP, or one outside that CIDR.
+      violated: A node has no InternalIP, one outside that CIDR, or the same as a node of another cluster.
       inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no nodes.
     remedy: >-
       Check `regions[].node_cidr` in the environment file. If the file is correct, check the node's subnet and the

@@ -14,6 +14,7 @@ from meshproof.model.facts import (
     Inventory,
     IpamBlock,
     MeshConfiguration,
+    Node,
     Pod,
 )
 from meshproof.model.formatting import (
@@ -164,6 +165,8 @@ def _check_overlaps(plan: Plan, cidrs: list[_CidrUse], pools: Mapping[_CidrUse, 
         nested, (other, other_kind) = inner
         if (region, kind) == (other, other_kind):
             continue
+        if kind == other_kind == "node CIDR":
+            continue  # only the addresses must differ, which NET-ADDR-008 verifies
         one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
         if one_subnet and plan.encapsulation is Encapsulation.NONE and plan.region(region).allocates_per_pod:
             continue  # the VPC allocates both, so they cannot collide
@@ -300,9 +303,23 @@ def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdic
             )
             for node in nodes
             if not covers(cidrs[node.region], node.internal_ip)
-        ],
+        ]
+        + _addresses_in_several_clusters(nodes),
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
+
+
+def _addresses_in_several_clusters(nodes: Iterable[Node]) -> list[Finding]:
+    return [
+        Finding(
+            "nodes " + format_list(NodeRef(node.region, node.name) for node in holders),
+            "distinct InternalIPs",
+            f"each has {address}",
+            "the clusters are in separate networks with the same CIDR",
+        )
+        for address, holders in grouped((node.internal_ip, node) for node in nodes if node.internal_ip).items()
+        if len({node.region for node in holders}) > 1
+    ]
 
 
 @requirement("NET-ADDR-010")

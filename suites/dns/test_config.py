@@ -106,6 +106,8 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
     name = zone_namespace(plan, rule.zone)
     # A region that has a cluster domain to itself may share all of it.
     owner = domain_owner(plan, rule.zone) or owners.get(name)
+    if owner and plan.database:
+        name = name or plan.database.namespace(owner)
     found = Findings()
     if owner is None and _is_only_remote(name, client, namespaces):
         found.warnings.append(f"{subject} is forwarded too, at {rule.forward.position}; it hides no local name")
@@ -114,7 +116,7 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
         found.violations.append(Finding(subject, f"only the zones {format_list(planned)} to be forwarded", observed))
     elif owner not in namespaces:
         found.gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
-    elif (name := name or namespace_of(plan, owner)) not in namespaces[owner]:
+    elif name and name not in namespaces[owner]:
         found.violations.append(
             Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}")
         )

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from ipaddress import IPv4Address
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.bgp import (
@@ -196,8 +197,8 @@ def test_ibgp_sessions_are_established(
         expected=expected,
         examined=len(sessions),
         what="iBGP sessions",
-        measured=_describe_sessions(plan, routing, internal=True),
-        warnings=_age_remarks(plan, routing, internal=True),
+        measured=_describe_sessions(plan, inventory, routing, internal=True),
+        warnings=_age_remarks(plan, inventory, routing, internal=True),
         violations=_group_findings(faults, inventory),
         gaps=[
             *gap_findings(inventory.gaps),
@@ -235,8 +236,8 @@ def test_ebgp_sessions_are_established(
         + format_list((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
         examined=len(peerings),
         what=f"BGP peerings of a {speaker} with a remote cluster",
-        measured=_describe_sessions(plan, routing, internal=False),
-        warnings=_age_remarks(plan, routing, internal=False),
+        measured=_describe_sessions(plan, inventory, routing, internal=False),
+        warnings=_age_remarks(plan, inventory, routing, internal=False),
         violations=_group_findings(dict.fromkeys(faults), inventory),
         gaps=[
             *gap_findings(inventory.gaps),
@@ -266,7 +267,9 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     planned = {region.name for region in plan.regions}
     border = {node for name in planned for node in list_border_nodes(plan, inventory, name)}
     role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
-    peerings = [each for each in configuration.peerings if each.region in planned and _is_cross_cluster(plan, each)]
+    peerings = [
+        each for each in configuration.peerings if each.region in planned and _is_cross_cluster(plan, each, owners)
+    ]
     violations: list[Finding] = []
     peered: set[tuple[str, str]] = set()
     for peering in peerings:
@@ -385,15 +388,18 @@ def _missing_cause(node: Node, peer: Node, peerings: Sequence[BgpPeering]) -> st
     return f"no BGPPeer of {node.region} selects these two nodes"
 
 
-def _is_cross_cluster(plan: Plan, peering: BgpPeering) -> bool:
+def _is_cross_cluster(plan: Plan, peering: BgpPeering, owners: Mapping[IPv4Address, Node]) -> bool:
     """Return whether a BGPPeer has the address or the ASN of another cluster, unlike one for a ToR or cloud router."""
     if peering.peer_ip is None:
         return peering.peer_selector is None  # an unfinished BGPPeer
-    foreign_asn = peering.as_number != plan.region(peering.region).as_number
-    return any(
-        (foreign_asn and peering.as_number == other.as_number) or covers(other.node_cidrs, peering.peer_ip)
-        for other in plan.others(peering.region)
-    )
+    region, others = plan.region(peering.region), plan.others(peering.region)
+    if peering.as_number != region.as_number and any(peering.as_number == other.as_number for other in others):
+        return True
+    if not any(covers(other.node_cidrs, peering.peer_ip) for other in others):
+        return False
+    # A subnet that clusters share also has the local nodes and the router.
+    owner = owners.get(peering.peer_ip)
+    return not covers(region.node_cidrs, peering.peer_ip) or (owner is not None and owner.region != region.name)
 
 
 def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
@@ -411,14 +417,20 @@ def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
     ]
 
 
-def _session_ends(plan: Plan, routing: Routing, *, internal: bool) -> list[BgpSession]:
+def _session_ends(plan: Plan, inventory: Inventory, routing: Routing, *, internal: bool) -> list[BgpSession]:
     """Return the session ends either within clusters or between them."""
     cidrs = {region.name: region.node_cidrs for region in plan.regions}
-    return [end for end in routing.sessions if covers(cidrs.get(end.region, ()), end.peer_address) == internal]
+    owners = {node.internal_ip: node.region for node in inventory.registered_nodes}
+
+    def is_internal(end: BgpSession) -> bool:
+        is_local = owners.get(end.peer_address, end.region) == end.region
+        return is_local and covers(cidrs.get(end.region, ()), end.peer_address)
+
+    return [end for end in routing.sessions if is_internal(end) == internal]
 
 
-def _age_remarks(plan: Plan, routing: Routing, *, internal: bool) -> list[str]:
-    ends = _session_ends(plan, routing, internal=internal)
+def _age_remarks(plan: Plan, inventory: Inventory, routing: Routing, *, internal: bool) -> list[str]:
+    ends = _session_ends(plan, inventory, routing, internal=internal)
     if ends and all(end.daemon_age is None for end in ends):
         return ["the age of the sessions is unknown, so one that keeps restarting would go undetected"]
     recent = [
@@ -429,7 +441,7 @@ def _age_remarks(plan: Plan, routing: Routing, *, internal: bool) -> list[str]:
     return [f"established recently, while BIRD kept running at both ends: {format_list(recent)}"] if recent else []
 
 
-def _describe_sessions(plan: Plan, routing: Routing, *, internal: bool) -> str:
+def _describe_sessions(plan: Plan, inventory: Inventory, routing: Routing, *, internal: bool) -> str:
     """Count the session ends by peer AS and state."""
-    ends = _session_ends(plan, routing, internal=internal)
+    ends = _session_ends(plan, inventory, routing, internal=internal)
     return format_counts(f"{end.region} -> AS {end.peer_as or 'unknown'} {end.state}" for end in ends)

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
 from meshproof import Finding, NodeRef, Plan, Verdict, conclude, gap_findings, requirement
@@ -128,7 +128,7 @@ def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, fede
         remote = [entry for entry in lists[key] if entry.address is not None and not _is_local(entry, key[0], regions)]
         examined += len(agents) * len(remote)
         for other in plan.others(key[0]):
-            if not any(covers(other.node_cidrs, entry.address) for entry in remote):
+            if not any(_is_node_of(other, entry.address, regions.get(entry.cluster, other)) for entry in remote):
                 actual = f"no node in {format_list(other.node_cidrs)}, the node subnet of {other.name}"
                 cause = "packets from that region are not recognized as pod traffic"
                 deviations += product(agents, [(actual, "peers in the node subnets of all other regions", cause)])
@@ -240,3 +240,8 @@ def _node_mismatches(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> 
 
 def _is_local(entry: KnownNode, region: str, regions: Mapping[str, RegionPlan]) -> bool:
     return entry.cluster in regions and regions[entry.cluster].name == region
+
+
+def _is_node_of(region: RegionPlan, address: IPv4Address | None, named: RegionPlan) -> bool:
+    """The address decides. In a subnet that regions share, the region that the entry names does."""
+    return covers(region.node_cidrs, address) and (named.name == region.name or not covers(named.node_cidrs, address))

@@ -7,9 +7,9 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.dns.coredns import Forward, QueryHandling, load_corefile, trace_query
+from meshproof.analysis.dns.coredns import Forward, QueryHandling, load_corefile, trace_query, zone_forwards
 from meshproof.analysis.dns.coredns_plugins import Version, parse_version
-from meshproof.analysis.dns.zones import domain_owner, shared_zone
+from meshproof.analysis.dns.zones import domain_owner, shared_zone, zone_namespace
 from meshproof.analysis.parsers.corefile import (
     PORTS,
     Corefile,
@@ -96,9 +96,19 @@ def trace_from_pod(dns: Dns, region: str, name: str) -> tuple[QueryHandling, ...
     return (first,)
 
 
+def remote_zone(plan: Plan, dns: Dns, region: str, owner: str) -> str:
+    """Return the owner's zone that a region must resolve. Without a database, any namespace that it forwards counts."""
+    if not plan.database and not plan.uses_clusterset:
+        rules = (rule for name, corefile in all_corefiles(dns) if name == region for rule in zone_forwards(corefile))
+        for rule in rules:
+            if domain_owner(plan, rule.zone) == owner and zone_namespace(plan, rule.zone) and ".svc." in rule.zone:
+                return rule.zone
+    return shared_zone(plan, owner)
+
+
 def remote_forward(plan: Plan, dns: Dns, region: str, owner: str, host: str = "name") -> RemoteForward | None:
     """Return the region's forward for HOST in the owner's zone, unless it also covers other regions' zones."""
-    zone = shared_zone(plan, owner)
+    zone = remote_zone(plan, dns, region, owner)
     hops = trace_from_pod(dns, region, f"{host}.{zone}")
     if plan.uses_clusterset or not hops or not (forward := hops[-1].forward):
         return None

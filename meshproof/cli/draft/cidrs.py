@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, collapse_addresses
-from itertools import pairwise
+from itertools import pairwise, permutations
 from statistics import mode
 
 from meshproof.cli.draft.document import estimated, observed
@@ -16,6 +16,9 @@ from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
 NODES, PODS, SERVICES, IPV6_PODS = "node_cidr", "pod_cidr", "service_cidr", "ipv6_pod_cidr"
 PREFIX_LENGTHS = range(16, 29)
 """The sizes of an estimate, widest first: those that AWS allows for a VPC or subnet."""
+
+USUAL_SUBNET = 24
+"""Nodes with a common prefix of this length are taken to be in one subnet."""
 
 _BASIS = {SERVICES: "ClusterIPs", NODES: "InternalIPs", PODS: "pod addresses"}
 
@@ -41,7 +44,7 @@ def has_ipv6_pods(survey: Survey) -> bool:
 
 def read_addresses(survey: Survey) -> None:
     """Record the InternalIPs, the ClusterIPs and, if it is exposed, the service CIDR."""
-    survey.used[NODES] = ipv4_cidrs(read_node("", node).internal_ip for node in survey.nodes)
+    survey.used[NODES] = _node_addresses(survey)
     survey.used[SERVICES] = ipv4_cidrs(cluster_ipv4(service["spec"]) for service in survey.services)
     if survey.services and not survey.used[SERVICES]:
         survey.problems.append("no Service has an IPv4 ClusterIP; IPv6-only clusters are not supported")
@@ -88,7 +91,37 @@ def estimate_cidrs(surveys: Sequence[Survey]) -> None:
                 f"{key} may overlap that of {other.context}, because their {basis} interleave; enter the real CIDRs"
                 for other in surveys
                 if _interleaved(survey.used[key], other.used.get(key, ()))
+                and not (key == NODES and _share_node_subnet(survey, other))
             )
+
+
+def compare_node_addresses(surveys: Sequence[Survey]) -> None:
+    """Report InternalIPs that several clusters use. Validation cannot, because clusters may share a node subnet."""
+    for survey, other in permutations(surveys, 2):
+        if common := set(_node_addresses(survey)).intersection(_node_addresses(other)):
+            survey.problems.append(
+                f"a node of {other.context} also has the InternalIP {min(common)[0]}; node addresses must be distinct"
+            )
+
+
+def _node_addresses(survey: Survey) -> list[IPv4Network]:
+    return ipv4_cidrs(read_node("", node).internal_ip for node in survey.nodes)
+
+
+def _allocates_per_pod(survey: Survey) -> bool:
+    return "block_size" in survey.region and survey.region["block_size"].value == ADDRESS_BITS
+
+
+def _share_node_subnet(survey: Survey, other: Survey) -> bool:
+    """Where pods get addresses of the nodes' subnets, sharing those would make the pod CIDRs overlap."""
+    for each in (survey, other):
+        if _allocates_per_pod(each) and overlaps(each.used.get(PODS, ()), *_node_addresses(each)):
+            return False
+    own, others = (
+        sorted({address.supernet(new_prefix=USUAL_SUBNET) for address in _node_addresses(each)})
+        for each in (survey, other)
+    )
+    return overlaps(own, *others) or _interleaved(own, others) or _interleaved(others, own)
 
 
 def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> bool:
@@ -102,14 +135,14 @@ def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> b
 
 
 def _foreign(surveys: Sequence[Survey], survey: Survey, key: str) -> list[IPv4Network]:
-    """Return what the CIDR must not overlap. Clusters may share a service CIDR, and pods the nodes' subnets."""
-    per_pod = "block_size" in survey.region and survey.region["block_size"].value == ADDRESS_BITS
-    own = {NODES, PODS} if per_pod and key != SERVICES else {key}
+    """Return what the CIDR must not overlap. Clusters may share service and node CIDRs, and pods the nodes' subnets."""
+    own = {NODES, PODS} if _allocates_per_pod(survey) and key != SERVICES else {key}
     return [
         cidr
         for other in surveys
         for kind, cidrs in other.used.items()
         if not (other is survey and kind in own)
+        and not (kind == key == NODES and _share_node_subnet(survey, other))
         and not (kind == key == SERVICES and overlaps(cidrs, survey.used[key][0]))
         for cidr in cidrs
     ]

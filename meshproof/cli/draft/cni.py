@@ -183,8 +183,9 @@ def _read_cilium(survey: Survey) -> bool:
     _record_tunnel_port(survey, config.get("tunnel-port"), CILIUM_CONFIG)
     survey.region["cluster_id"] = observed(int(config.get("cluster-id") or 0), CILIUM_CONFIG)
     survey.region["cluster_name"] = observed(config.get("cluster-name") or "default", CILIUM_CONFIG)
+    own = f"{survey.region['cluster_name'].value}.mesh.cilium.io"  # all clusters may be given the same list
     survey.remotes["Cilium's hostAliases"] = {
-        name for name in host_aliases(agents[0]) if name.endswith(".mesh.cilium.io")
+        name for name in host_aliases(agents[0]) if name.endswith(".mesh.cilium.io") and name != own
     }
     _read_cilium_ipam(survey, config)
     return True

@@ -11,15 +11,17 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
+from itertools import pairwise
 from typing import Any
 
-from meshproof.analysis.parsers.cockroach import try_parse_start
+from meshproof.analysis.parsers.cockroach import expanded_start
 from meshproof.cli.draft.document import Entries, Entry, assumed, estimated, merge, observed
 from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
-from meshproof.kube.database import command_of, database_container, select_database_pods
+from meshproof.kube.database import command_of, database_container, literal_environment, select_database_pods
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import POLICY_INTENT
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import POSTGRESQL
 from meshproof.model.plan import CLIENT, CLUSTERSET_DOMAIN, DATABASE, DatabasePlan, PolicyPlan
 from meshproof.probes.observers.formation.discovery import discover_databases
@@ -92,12 +94,39 @@ def _entries(plan: DatabasePlan) -> Entries:
 def locality_region(survey: Survey) -> str:
     """Return the region tier of the database's --locality, or ""."""
     match = re.search(r"(?:^|,)region=([^,]+)", _start_flag(survey, "--locality"))
-    return match[1] if match else ""
+    return match[1] if match and "$" not in match[1] else _mapped_region(survey)
+
+
+def _mapped_region(survey: Survey) -> str:
+    """Return the region tier that the init container of the vendor's operator makes of a node label, or ""."""
+    labels = {node["metadata"]["name"]: labels_of(node) for node in survey.nodes}
+    for pod in survey.members:
+        for mapping in _locality_mappings(pod):
+            value = labels.get(pod["spec"].get("nodeName"), {}).get(str(mapping.get("nodeLabel")))
+            if value and mapping.get("localityLabel") == "region":
+                return f"{mapping.get('prefix') or ''}{value}"
+    return ""
+
+
+def _locality_mappings(pod: KubeObject) -> list[KubeObject]:
+    """Source: manifests/crdb_node.go in https://github.com/cockroachdb/cockroachdb-operator."""
+    words = [word for container in pod["spec"].get("initContainers") or () for word in command_of(container)]
+    with ignore_errors("reading the locality mappings", ValueError, TypeError):
+        return [
+            dict(each) for flag, text in pairwise(words) if flag == "-locality-mappings" for each in json.loads(text)
+        ]
+    return []
 
 
 def _start_flag(survey: Survey, *flags: str) -> str:
-    starts = (try_parse_start(command_of(database_container(pod["spec"], DatabasePlan()))) for pod in survey.members)
-    return next((start.value(*flags) for start in starts if start), "")
+    """Return a flag of `cockroach start`, with the variables that the manifest determines."""
+    for pod in survey.members:
+        container = database_container(pod["spec"], DatabasePlan())
+        variables = literal_environment(container, pod["metadata"]["namespace"])
+        with ignore_errors("parsing the database's command", ValueError):
+            if start := expanded_start(command_of(container), variables):
+                return start.value(*flags)
+    return ""
 
 
 def database_section(regions: Mapping[str, Survey]) -> Entries:

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from meshproof.analysis.cni_state import ETCD_ROLE
-from meshproof.cli.draft.cidrs import IPV6_PODS, estimate_cidrs, has_ipv6_pods, read_addresses
+from meshproof.cli.draft.cidrs import IPV6_PODS, compare_node_addresses, estimate_cidrs, has_ipv6_pods, read_addresses
 from meshproof.cli.draft.cni import read_cni
 from meshproof.cli.draft.database import database_section, locality_region, policy_section, read_database
 from meshproof.cli.draft.dns import read_dns, relate_dns
@@ -96,6 +96,7 @@ def draft_environment(
     surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
     _require_one_cni(surveys)
     estimate_cidrs(surveys)
+    compare_node_addresses(surveys)
     relate_dns(surveys)
     _relate_ipv6(surveys)
     _compare_localities(surveys)

@@ -326,7 +326,7 @@ def read_contents(plan: Plan, views: Mapping[str, _ClusterState]) -> Iterator[Da
     """Count the nodes and IPAM blocks in each datastore by owning cluster.
 
     A node belongs to the cluster whose node CIDR contains it, and a block to its node's cluster. Entries without a
-    match count as local.
+    match count as local, and so do those in a subnet that the cluster shares.
     """
     node_regions = {name: region for region, view in views.items() for name in view.nodes}
     for region in plan.regions:
@@ -336,7 +336,7 @@ def read_contents(plan: Plan, views: Mapping[str, _ClusterState]) -> Iterator[Da
         counts: Counter[tuple[str, str]] = Counter()
         for address in view.nodes.values():
             owner = next(
-                (candidate for candidate in plan.regions if covers(candidate.node_cidrs, address)),
+                (candidate for candidate in (region, *plan.regions) if covers(candidate.node_cidrs, address)),
                 region,
             )
             counts[mesh_name(owner), "nodes"] += 1

@@ -115,9 +115,11 @@ def region_of(plan: Plan, setting: KvstoreConfig) -> str | None:
     named = regions_by_mesh_name(plan).get(setting.fact.remote)
     if named is not None:
         return named.name
-    subnets = {region.name: region.node_cidrs for region in plan.regions}
-    owners = (name for address in setting.fact.addresses for name, cidrs in subnets.items() if covers(cidrs, address))
-    return next(owners, None)
+    for address in setting.fact.addresses:
+        owners = [region.name for region in plan.regions if covers(region.node_cidrs, address)]
+        if len(owners) == 1:  # a shared subnet identifies no region
+            return owners[0]
+    return None
 
 
 # --- with an agent's credentials ------------------------------------------------------------------------------------

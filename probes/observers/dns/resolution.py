@@ -13,8 +13,8 @@ from itertools import product
 from typing import Any
 
 from meshproof.analysis.dns.coredns import RELOAD_S, reload_interval, zone_forwards
-from meshproof.analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward
-from meshproof.analysis.dns.zones import headless_name, namespace_of, shared_zone, zone_namespace, zone_of
+from meshproof.analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward, remote_zone
+from meshproof.analysis.dns.zones import headless_name, namespace_of, zone_namespace, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -513,7 +513,7 @@ def build_queries(
     if plan.dns.external_name:
         yield local(QueryPurpose.EXTERNAL, plan.dns.external_name, "")
     for other in plan.regions:
-        zone = shared_zone(plan, other.name)
+        zone = remote_zone(plan, facts, region, other.name)
         if databases:
             yield from _database_queries(plan, facts, region, other.name, local)
             yield from _resolver_queries(plan, facts, region, other.name, local)
@@ -535,7 +535,9 @@ def service_paths(
         client, sources = plan.region(region), [node for node in nodes if node[0] == region]
         servers = [(each, each.address) for each in objects.active_servers if each.address]
         local = {"": client.api_service_name}
-        remote = {other.name: f"absent-*.{shared_zone(plan, other.name)}" for other in plan.others(region)}
+        remote = {
+            other.name: f"absent-*.{remote_zone(plan, facts, region, other.name)}" for other in plan.others(region)
+        }
         # With NodeLocal DNSCache, every node has a forwarder of its own.
         for source, (zone, name) in product(sources, (local | remote if objects.cache else local).items()):
             sample = ServiceSample(source, SampleKind.RESOLVER, f"the resolver {client.resolver}", zone)

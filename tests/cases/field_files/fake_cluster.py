@@ -123,3 +123,26 @@ class FakeCluster:
         self._add("Pod", namespace, name, merged(template, running))
         if namespace == self.namespace:
             self.database_pods.append(name)
+
+
+class DraftCluster(FakeCluster):
+    """Adds what `init` reads. `nodes` is a patch to every Node, in which <n> is the node's number."""
+
+    def __init__(self, case, plan, index, ca):
+        super().__init__(case, plan, index, ca)
+        self.description, region = self.region, plan.regions[index]
+        blocks = {f"node-{n}": block for n, block in enumerate(region.pod_cidrs[0].subnets(new_prefix=24))}
+        for n, node in enumerate(self.items("/nodes")):
+            node["spec"] = {"podCIDRs": [str(blocks[f"node-{n}"])]}
+            node |= merged(node, json.loads(json.dumps(self.case.get("nodes", {})).replace("<n>", str(n))))
+        for n, pod in enumerate(each for each in self.items("/pods") if "nodeName" in each["spec"]):
+            address = str(blocks[pod["spec"]["nodeName"]][n + 2])
+            pod["status"] |= {"podIP": address, "podIPs": [{"ip": address}]}
+        self._add("Namespace", "", "kube-system", {})
+        self._add("ServiceCIDR", "", "kubernetes", {"spec": {"cidrs": [str(region.service_cidr)]}})
+
+    def get(self, path, **query):
+        return {"groups": []} if path == "/apis" else super().get(path, **query)
+
+    def close(self):
+        pass

@@ -6,6 +6,7 @@ There is a function for each `kind` of case. It takes the case and a key of `rig
 import contextlib
 import io
 import json
+import os
 import re
 import tempfile
 from dataclasses import replace
@@ -13,6 +14,7 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 import yaml
@@ -42,7 +44,7 @@ from meshproof.probes.observers.tls.certificates import describe_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.suites.formation.test_pods import test_all_pods_are_ready_and_healthy as check_pods
-from tests.cases.field_files.fake_cluster import FakeCluster, merged
+from tests.cases.field_files.fake_cluster import DraftCluster, FakeCluster, merged
 from tests.cases.harness import judge, plan_of, read_case, twins
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
@@ -86,16 +88,22 @@ def corefile(case, _):
     )
 
 
-def fake_mesh(case):
+def fake_mesh(case, cluster_type=FakeCluster):
     plan = plan_of(yaml.safe_dump(case["environment"]))
-    clusters = [FakeCluster(case, plan, index, CA) for index in range(len(plan.regions))]
+    return mesh_of(plan, [cluster_type(case, plan, index, CA) for index in range(len(plan.regions))])
+
+
+def mesh_of(plan, clusters):
     mesh = Clusters(SimpleNamespace(plan=plan, clusters=clusters), "cases")
     mesh.cluster = {each.region: each for each in clusters}.__getitem__
     return plan, mesh, clusters
 
 
 def database(case, requirement):
-    plan, mesh, clusters = fake_mesh(case)
+    return judge_database(requirement, *fake_mesh(case))
+
+
+def judge_database(requirement, plan, mesh, clusters):
     secrets, gaps = observe_secrets(mesh, plan.database, [CA.certificate])
     files, file_gaps = observe_files(mesh, [pod for each in clusters for pod in list_members(each, plan.database)])
     presented = tuple(handshake(plan, each) for each in clusters if each.database_pods)
@@ -149,7 +157,10 @@ def handshake(plan, cluster):
 
 
 def dns(case, requirement):
-    plan, mesh, clusters = fake_mesh(case)
+    return judge_dns(requirement, *fake_mesh(case))
+
+
+def judge_dns(requirement, plan, mesh, clusters):
     results = dict(mesh.each_region(lambda cluster: list_dns(cluster, plan)))
     by_region = {region: parsed for region, parsed in results.items() if not isinstance(parsed, Exception)}
     facts = replace(
@@ -181,7 +192,27 @@ def dns_answers(plan, clusters, by_region):
             yield read_dns_response(pod, query, {**answer, "seconds": 0.01, "detail": ""})
 
 
-KINDS = {kind.__name__: kind for kind in (policy, corefile, database, remarks, dns)}
+def draft(case, subject):
+    """Run `meshproof init`, and judge with the file that it wrote. The subject `init` is its exit code."""
+    _, _, clusters = fake_mesh(case, DraftCluster)
+    contexts = {each.region: each for each in clusters}
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        printed = stack.enter_context(contextlib.redirect_stderr(io.StringIO()))
+        stack.enter_context(mock.patch.dict(os.environ, KUBECONFIG=str(folder / "config")))
+        for module in ("meshproof.cli.commands.init", "meshproof.provision.connection"):
+            stack.enter_context(mock.patch(f"{module}.Cluster", lambda handle, **_: contexts[handle.context]))
+        (folder / "config").write_text(json.dumps({"contexts": [{"name": name} for name in contexts]}))
+        code = main(["init", "-o", str(folder / "prod.yaml"), *(f"--context={name}" for name in contexts)])
+        if subject == "init" or code:
+            return f"exit {code}", printed.getvalue()
+        plan = plan_of((folder / "prod.yaml").read_text())
+    for cluster, region in zip(clusters, plan.regions, strict=True):
+        cluster.region = region.name
+    return (judge_dns if subject.startswith("NET-DNS") else judge_database)(subject, *mesh_of(plan, clusters))
+
+
+KINDS = {kind.__name__: kind for kind in (policy, corefile, database, remarks, draft, dns)}
 
 
 def cases():

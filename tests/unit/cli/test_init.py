@@ -175,6 +175,17 @@ def database(cluster, namespace="db", owner="StatefulSet"):
         cluster.pod(name, labels, (owner, "crdb"), {"subdomain": "crdb"}, command=command)
 
 
+def computed_locality(cluster, value, mappings="[]"):
+    database(cluster)
+    cluster.objects["nodes"][0]["metadata"]["labels"]["site"] = f"site-{cluster.number}"
+    for pod in cluster.items("/api/v1/namespaces/db/pods"):
+        pod["spec"] |= {"nodeName": "node-0", "initContainers": [{"args": ["-locality-mappings", mappings]}]}
+        pod["spec"]["containers"][0] |= {
+            "command": ["sh", "-c", f"cockroach start --locality=region={value}"],
+            "env": [{"name": "REGION", "value": f"r{cluster.number}"}],
+        }
+
+
 def operator(cluster):
     database(cluster, owner="CrdbNode")
     cluster.pod("ops/operator", owner=("ReplicaSet", "cockroach-operator-5d6c4"))
@@ -201,6 +212,12 @@ def operator(cluster):
         (dual_stack, "ipv6_pod_cidr: 'fd00:1::/48'"),
         (domain_alias_and_cache, "cluster_domain: r1.mesh, node_local_dns: 169.254.20.10"),
         (database, "name: db-1, service: crdb, replicas: 3, replicas_by_region: {db-2: 4}, operator: null"),
+        (partial(computed_locality, value="${REGION}"), "name: r1"),
+        (
+            partial(computed_locality, value="$X", mappings='[{"nodeLabel": "site", "localityLabel": "region"}]'),
+            "name: site-1",
+        ),
+        (partial(computed_locality, value="$X", mappings="[1]"), "name: east"),
         (operator, "operator: ops/cockroach-operator, ports: {sql: 26257, rpc: 26258, http: 8080}"),
     ],
 )
