@@ -89,10 +89,10 @@ def node_certificate_sans(plan: DatabasePlan, region: str) -> tuple[str, ...]:
     namespace = plan.namespace(region)
     return (
         "localhost",
-        plan.public_service,
-        f"{plan.public_service}.{namespace}",
-        f"{plan.public_service}.{plan.zone(region)}",
-        *pod_wildcards(plan.service, namespace, plan.domain(region)),
+        plan.public_service_in(region),
+        f"{plan.public_service_in(region)}.{namespace}",
+        f"{plan.public_service_in(region)}.{plan.zone(region)}",
+        *pod_wildcards(plan.service_in(region), namespace, plan.domain(region)),
         *([plan.pod_fqdn(region, "*")] if plan.clusterset_ids else []),
     )
 

@@ -16,7 +16,11 @@ def planned_sans(plan: Plan, region: str) -> tuple[str, ...]:
     """Return the DNS SANs that a region's node certificate needs besides the IP SAN 127.0.0.1."""
     database = database_of(plan)
     suffixes = ("", f".{database.namespace(region)}", f".{database.zone(region)}")
-    names = (f"{name}{suffix}" for name in (database.public_service, f"*.{database.service}") for suffix in suffixes)
+    names = (
+        f"{name}{suffix}"
+        for name in (database.public_service_in(region), f"*.{database.service_in(region)}")
+        for suffix in suffixes
+    )
     return tuple(dict.fromkeys(("localhost", *names, database.pod_fqdn(region, "*"))))
 
 

@@ -31,7 +31,7 @@ def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[Ku
         elif pod["metadata"]["namespace"] == namespace and controller_of(pod)[0] not in ("", *STATELESS_CONTROLLERS):
             candidates.append(pod)
     for service in cluster.items(f"/api/v1/namespaces/{namespace}/services") if candidates else ():
-        if service["metadata"]["name"] == database.service:
+        if service["metadata"]["name"] == database.service_in(cluster.region):
             selected = (pod for pod in candidates if service_selects(service, pod) and not pod["spec"].get("subdomain"))
             # Outages kill these pods, so labels alone must not make a backup workflow or a client a member.
             members += (
@@ -48,7 +48,9 @@ def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
     metadata = pod["metadata"]
     if metadata["namespace"] != database.namespace(region) or controller_of(pod)[0] in STATELESS_CONTROLLERS:
         return False
-    return has_ordinal(database, metadata["name"]) or pod["spec"].get("subdomain") == database.service
+    return has_ordinal(database, region, metadata["name"]) or pod["spec"].get("subdomain") == database.service_in(
+        region
+    )
 
 
 def service_selects(service: KubeObject, pod: KubeObject) -> bool:
@@ -74,7 +76,7 @@ def _database_traits(container: KubeObject, database: DatabasePlan) -> tuple[boo
     return (
         try_parse_start(command_of(container)) is not None,
         any(port["containerPort"] == database.sql_port for port in container.get("ports") or ()),
-        container["name"] in (database.service, "cockroachdb", "db"),
+        container["name"] in (database.service, *dict(database.service_by_region).values(), "cockroachdb", "db"),
     )
 
 

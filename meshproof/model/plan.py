@@ -459,6 +459,10 @@ class AccessSettings(Section):
     )
 
 
+REGIONAL_KEYS = ("replicas", "service", "public_service", "service_account")
+"""The keys of `database` that KEY_by_region overrides."""
+
+
 class DatabasePlan(Section, kw_only=True):
     """The database cluster that spans the regions. `cpu` is stored in millicores, and sizes in bytes."""
 
@@ -475,6 +479,12 @@ class DatabasePlan(Section, kw_only=True):
     )
     service: DnsLabel = setting("the name of the headless Service that selects its pods", default="cockroachdb")
     public_service: DnsLabel = setting("the name of the Service that clients use", default="cockroachdb-public")
+    service_by_region: Annotated[tuple[tuple[str, str], ...], FromMapping(str, DnsLabel)] = setting(
+        "overrides service in these regions", default=(), example={"us-east-1": "db-east"}
+    )
+    public_service_by_region: Annotated[tuple[tuple[str, str], ...], FromMapping(str, DnsLabel)] = setting(
+        "overrides public_service in these regions", default=(), example={"us-east-1": "db-east-public"}
+    )
     replicas: Replicas = setting("database pods per region", default=3)
     replicas_by_region: Annotated[tuple[tuple[str, int], ...], FromMapping(str, Replicas)] = setting(
         "overrides replicas in these regions", default=(), example={"us-east-1": 5}
@@ -503,6 +513,9 @@ class DatabasePlan(Section, kw_only=True):
         "limit for a status query, such as listing all ranges", default=timedelta(minutes=1)
     )
     service_account: DnsName = setting("the ServiceAccount that its pods run as", default="cockroachdb")
+    service_account_by_region: Annotated[tuple[tuple[str, str], ...], FromMapping(str, DnsName)] = setting(
+        "overrides service_account in these regions", default=(), example={"us-east-1": "db-east"}
+    )
     node_secret: DnsName = setting("the Secret with the node certificate", default="cockroachdb.node")
     client_secret: DnsName = setting("the Secret with root's client certificate", default="cockroachdb.client.root")
     certificate_folder: ContainerPath = setting(
@@ -535,6 +548,18 @@ class DatabasePlan(Section, kw_only=True):
         """Return the planned number of pods in a region."""
         return dict(self.replicas_by_region).get(region, self.replicas)
 
+    def service_in(self, region: str) -> str:
+        """Return the name of the headless Service in a region."""
+        return dict(self.service_by_region).get(region, self.service)
+
+    def public_service_in(self, region: str) -> str:
+        """Return the name of the clients' Service in a region."""
+        return dict(self.public_service_by_region).get(region, self.public_service)
+
+    def service_account_in(self, region: str) -> str:
+        """Return the name of the pods' ServiceAccount in a region."""
+        return dict(self.service_account_by_region).get(region, self.service_account)
+
     def operator_in(self, region: str) -> tuple[str, str] | None:
         """Return (namespace, name) of the operator's Deployment; the namespace defaults to the database's."""
         namespace, _, name = (self.operator or "").rpartition("/")
@@ -564,8 +589,8 @@ class DatabasePlan(Section, kw_only=True):
     def pod_domain(self, region: str) -> str:
         """Return what follows the pod's name in `pod_fqdn`."""
         if cluster := dict(self.clusterset_ids).get(region):
-            return f"{cluster}.{self.service}.{self.namespace(region)}.svc.{CLUSTERSET_DOMAIN}"
-        return f"{self.service}.{self.zone(region)}"
+            return f"{cluster}.{self.service_in(region)}.{self.namespace(region)}.svc.{CLUSTERSET_DOMAIN}"
+        return f"{self.service_in(region)}.{self.zone(region)}"
 
     def pod_fqdn(self, region: str, pod: str) -> str:
         """Return the FQDN that a database pod advertises to all regions."""
@@ -574,18 +599,18 @@ class DatabasePlan(Section, kw_only=True):
     def pod_aliases(self, region: str, pod: str, client_region: str) -> tuple[str, ...]:
         """Return the names of a pod for database pods in `client_region`: the FQDN, then those via the search list."""
         names = [self.pod_fqdn(region, pod)]
-        short = f"{pod}.{self.service}.{self.namespace(region)}"
+        short = f"{pod}.{self.service_in(region)}.{self.namespace(region)}"
         if region == client_region or (self.domain(region) == self.domain(client_region) and not self.clusterset_ids):
             names += [f"{short}.svc.{self.domain(region)}", f"{short}.svc", short]
         if region == client_region:
-            names.append(f"{pod}.{self.service}")
+            names.append(f"{pod}.{self.service_in(region)}")
         return tuple(dict.fromkeys(names))
 
     def join_name(self, region: str, pod: str) -> str:
         """Return a name of the pod that is valid in every region: POD.SERVICE.NAMESPACE, or else the FQDN."""
         if self.domains or self.clusterset_ids:
             return self.pod_fqdn(region, pod)
-        return f"{pod}.{self.service}.{self.namespace(region)}"
+        return f"{pod}.{self.service_in(region)}.{self.namespace(region)}"
 
 
 class PolicyRole(Section):

@@ -13,7 +13,16 @@ from meshproof.analysis.formation.placement import MIN_REGIONS
 from meshproof.model.cidr import covers
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import DATABASE, AccessSettings, BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
+from meshproof.model.plan import (
+    DATABASE,
+    REGIONAL_KEYS,
+    AccessSettings,
+    BgpTopology,
+    Cni,
+    DatabasePlan,
+    Encapsulation,
+    RegionPlan,
+)
 from meshproof.model.quantity import parse_bytes, parse_millicores
 from meshproof.provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from meshproof.provision.addons.cluster import AddonCluster, ClusterNode, Installation
@@ -267,8 +276,9 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cockroachdb", "database.public_service", f"{database.service}-public"
     if database.certificate_folder != DatabasePlan.certificate_folder:
         yield "cockroachdb", "database.certificate_folder", DatabasePlan.certificate_folder
-    if database.replicas_by_region:
-        yield "cockroachdb", "database.replicas_by_region", "the same number of pods in every region"
+    for key in REGIONAL_KEYS:
+        if getattr(database, f"{key}_by_region"):
+            yield "cockroachdb", f"database.{key}_by_region", f"the same {key} in every region"
     if database.operator:
         yield "cockroachdb", "database.operator", "no operator"
     if database.ports != (database.sql_port, database.console_port):

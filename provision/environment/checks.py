@@ -17,6 +17,7 @@ from meshproof.model.plan import (
     CLUSTERSET_DOMAIN,
     DEFAULT_BLOCK_SIZE,
     DNS_HOST,
+    REGIONAL_KEYS,
     BgpTopology,
     Cni,
     Encapsulation,
@@ -475,7 +476,7 @@ def _check_region_references(environment: Environment) -> Iterator[Problem]:
     known = [region.name for region in environment.regions]
     references: list[tuple[Location, str]] = []
     if environment.database:
-        for key in ("namespaces", "replicas_by_region"):
+        for key in ("namespaces", *(f"{each}_by_region" for each in REGIONAL_KEYS)):
             references += [(("database", key, name), name) for name, _ in getattr(environment.database, key)]
         addresses = environment.database.access.addresses if environment.database.access else {}
         references += [(("database", "access", "addresses", name), name) for name in addresses]

@@ -105,7 +105,9 @@ def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int
         pods, version = list_pods(api, namespace, "")
         members = select_database_pods(api, database, pods)
     if not members:
-        raise OutageError("no matching pod", where=where, expected=f"pods of Service {database.service}")
+        raise OutageError(
+            "no matching pod", where=where, expected=f"pods of Service {database.service_in(handle.region)}"
+        )
     return TargetPods(
         handle=handle,
         namespace=namespace,

@@ -144,7 +144,8 @@ def _is_database(database: DatabasePlan, workload: RestoreReplicas) -> bool:
     if workload.namespace != database.namespace(workload.region):
         return False
     with connected(workload.handle, OutageError) as api:
-        return database.service == workload.name or database.service == api.get(workload.path)["spec"]["serviceName"]
+        service = database.service_in(workload.region)
+        return service == workload.name or service == api.get(workload.path)["spec"]["serviceName"]
 
 
 def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:

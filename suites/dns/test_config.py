@@ -138,7 +138,7 @@ def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: Query
         return "no server block in the part of the configuration that was evaluated"
     if source := unmodeled_source(match):
         return f"resolving remote zones with the {source.name} plugin ({source.position}) is not supported"
-    member = trace_from_pod(dns, region, f"pod.{database_of(plan).service}.{zone}")[-1]
+    member = trace_from_pod(dns, region, f"pod.{database_of(plan).service_in(owner)}.{zone}")[-1]
     if member.authority and member.name != member.query:
         return (
             f"names are rewritten for the {member.authority.name} plugin ({member.authority.position}); see NET-DNS-006"

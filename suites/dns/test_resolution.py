@@ -65,13 +65,13 @@ Deviation = tuple[str, str, str, str]
 @requirement("NET-DNS-006", needs=["database-pods"])
 def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify the records of the database's pods and Services in every cluster (NET-DNS-006)."""
-    public = database_of(plan).public_service
+    public = database_of(plan).public_service_in
     responses = [response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose)]
     violations = _group_deviations(_wrong_records(plan, dns, responses), "database names")
     queried = {response.region for response in responses if response.purpose is QueryPurpose.DATABASE_PUBLIC}
     violations += (
-        Finding(ClusterRef(region), "a Service for SQL clients", f"Service {public} not found")
-        for region in sorted(queried - {service.region for service in dns.services if service.name == public})
+        Finding(ClusterRef(region), "a Service for SQL clients", f"Service {public(region)} not found")
+        for region in sorted(queried - {each.region for each in dns.services if each.name == public(each.region)})
     )
     delays, unconfirmed = _check_lookups(plan, dns)
     has_ipv6 = any(response.purpose is QueryPurpose.IPV6 for response in dns.responses)
@@ -144,7 +144,7 @@ class _ExpectedRecords:
             yield self._deviation(response, listed, expected, describe_dns_response(response))
 
     def compare_srv_targets(self, response: DnsResponse) -> Iterator[Deviation]:
-        headless = self.services.get((response.region, self.database.service))
+        headless = self.services.get((response.region, self.database.service_in(response.region)))
         service_ports = {port for _, port in headless.ports} if headless else set()
         hosts = {host for host, _ in response.targets}
         ports = {port for _, port in response.targets}
@@ -158,7 +158,7 @@ class _ExpectedRecords:
         yield self._deviation(response, stale, "a target per pod", observed)
 
     def compare_public_service(self, response: DnsResponse) -> Iterator[Deviation]:
-        public = self.services.get((response.region, self.database.public_service))
+        public = self.services.get((response.region, self.database.public_service_in(response.region)))
         if public is None:
             return
         listed = set(response.addresses)
@@ -282,8 +282,8 @@ def _ndots_warnings(subject: str, member: DatabasePodDns) -> Iterator[str]:
 @requirement("NET-DNS-009", needs=["database-pods"])
 def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the headless Service publishes pods that are not Ready (NET-DNS-009)."""
-    service = database_of(plan).service
-    services = [each for each in dns.services if each.name == service]
+    service = database_of(plan).service_in
+    services = [each for each in dns.services if each.name == service(each.region)]
     violations = [
         Finding(
             f"Service {each.namespace}/{each.name} of " + RegionRef(each.region),
@@ -305,7 +305,7 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     missing = {region.name for region in plan.regions} - {each.region for each in services}
     unobserved = {gap.region for gap in dns.gaps_in("services")}
     violations += [
-        Finding(ClusterRef(region), f"a headless Service {service}", f"Service {service} not found")
+        Finding(ClusterRef(region), f"a headless Service {service(region)}", f"Service {service(region)} not found")
         for region in sorted(missing - unobserved)
     ]
     return conclude(
@@ -531,7 +531,7 @@ def _pod_fqdn(plan: Plan, member: DatabasePodDns) -> str:
 
 def _local_fqdn(plan: Plan, member: DatabasePodDns) -> str:
     """Return the name in the pod's cluster domain, which differs from `_pod_fqdn` only in a ClusterSet."""
-    return f"{member.pod}.{database_of(plan).service}.{zone_of(plan, member.region)}"
+    return f"{member.pod}.{database_of(plan).service_in(member.region)}.{zone_of(plan, member.region)}"
 
 
 def _local_responses(dns: Dns, purpose: QueryPurpose, protocol: ProbeProtocol) -> Iterator[DnsResponse]:

@@ -22,8 +22,8 @@ _NO_SESSION = "the server answered, but is starting, is draining or has lost quo
 @requirement("DB-FORM-018")
 def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
     """Verify that every region's SQL endpoint accepts connections."""
-    public = database_of(plan).public_service
-    gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] == public]
+    public = {database_of(plan).public_service_in(region.name) for region in plan.regions}
+    gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] in public]
     gateways = gateways or list(database.gateways)  # database.access.addresses may replace the Services
     violations: list[Finding] = []
     gaps = gap_findings(database.gaps, "gateways") or database_region_gaps(
@@ -37,7 +37,7 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
             cause = _NO_SESSION if gateway.code else _NO_ANSWER
             violations.append(Finding(subject, expected, gateway.detail or "no response", cause))
     return conclude(
-        expected=f"{public}:{database_of(plan).sql_port} accepts SQL connections in every region",
+        expected=f"{'/'.join(sorted(public))}:{database_of(plan).sql_port} accepts SQL connections in every region",
         examined=len(gateways),
         what="SQL endpoints",
         measured=format_groups(((gateway.endpoint, gateway.node) for gateway in gateways), "node"),

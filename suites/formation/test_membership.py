@@ -393,8 +393,8 @@ def _join_targets(plan: Plan, workloads: Workloads, client: str) -> dict[str, se
     targets: dict[str, set[PlannedMember]] = {}
     for member in sorted(members, key=lambda member: member.region == client):  # local names shadow remote ones
         targets |= {name: {member} for name in database.pod_aliases(member.region, member.pod, client)}
-    prefix = f"*.{database.service}"
     for region, service in sorted(workloads.services, key=lambda service: service[0] == client):
+        prefix = f"*.{database.service_in(region)}"
         backends = {member for member in members if member.region == region}
         aliases = (name for name in database.pod_aliases(region, "*", client) if name.startswith(prefix))
         targets |= {service + name.removeprefix(prefix): backends for name in aliases}

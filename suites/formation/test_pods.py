@@ -144,7 +144,7 @@ def _readiness_finding(
         subject = ObjectRef(region, f"StatefulSet {format_list(each.name for each in stateful_sets)}")
         ready, total = sum(each.ready for each in stateful_sets), sum(each.replicas for each in stateful_sets)
     else:
-        subject = ObjectRef(region, f"pods of Service {database.namespace(region)}/{database.service}")
+        subject = ObjectRef(region, f"pods of Service {database.namespace(region)}/{database.service_in(region)}")
         ready, total = sum(pod.ready for pod in pods), len(pods)
     if ready == total == planned:
         return None

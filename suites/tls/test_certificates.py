@@ -467,7 +467,7 @@ def _exclusive_names(plan: Plan, tls: Tls, region: str, other: str) -> list[str]
     def names(at: str) -> Iterator[str]:
         yield from (name for pod in pods for name in database.pod_aliases(at, pod, at))
         zones = (database.zone(at), f"{database.namespace(at)}.svc", database.namespace(at))
-        yield from (f"{database.public_service}.{zone}" for zone in zones)
+        yield from (f"{database.public_service_in(at)}.{zone}" for zone in zones)
 
     shared = set(names(other))
     return [name for name in names(region) if name not in shared]

@@ -21,7 +21,7 @@ def shared_zone(plan: Plan, region: str) -> str:
 
 def headless_name(plan: Plan, region: str) -> str:
     """Return the name that lists a region's database pods; in a ClusterSet, with all others of that namespace."""
-    return f"{database_of(plan).service}.{shared_zone(plan, region)}"
+    return f"{database_of(plan).service_in(region)}.{shared_zone(plan, region)}"
 
 
 def cluster_domain_of(plan: Plan, zone: str) -> str | None:

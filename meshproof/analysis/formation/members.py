@@ -34,15 +34,15 @@ def database_of(plan: Plan) -> DatabasePlan:
     return plan.database or DatabasePlan().in_regions(plan.regions)
 
 
-def has_ordinal(database: DatabasePlan, pod: str) -> bool:
+def has_ordinal(database: DatabasePlan, region: str, pod: str) -> bool:
     """Return whether a pod is named SERVICE-ORDINAL."""
     stem, _, ordinal = pod.rpartition("-")
-    return stem == database.service and ordinal.isdigit()
+    return stem == database.service_in(region) and ordinal.isdigit()
 
 
 def region_members(database: DatabasePlan, region: str, listed: Collection[str] = ()) -> tuple[PlannedMember, ...]:
     """Return the pods to expect in a region: SERVICE-0 and so on, unless the `listed` pods are named otherwise."""
-    pods = [f"{database.service}-{ordinal}" for ordinal in range(database.replicas_in(region))]
+    pods = [f"{database.service_in(region)}-{ordinal}" for ordinal in range(database.replicas_in(region))]
     if not (set(listed) <= set(pods) or set(pods) <= set(listed)):
         pods = list(listed)
     return tuple(PlannedMember(region, pod, database.pod_fqdn(region, pod)) for pod in pods)
@@ -84,9 +84,10 @@ def is_external_name(plan: Plan, host: str) -> bool:
     """Return whether a host is a name outside cluster DNS, as opposed to a pod's or Service's name, even misspelt."""
     database, labels = database_of(plan), host.lower().removesuffix(".").split(".")
     domains = (CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, *(region.cluster_domain for region in plan.regions))
-    short = labels[-1] in (database.namespace(region.name) for region in plan.regions) or labels[1:-1] == [
-        database.service
-    ]
+    short = any(
+        labels[-1] == database.namespace(region.name) or labels[1:-1] == [database.service_in(region.name)]
+        for region in plan.regions
+    )
     internal = short or "svc" in labels or ".".join(labels).endswith(tuple(f".{domain}" for domain in domains))
     return len(labels) > 2 and labels[-1].isalpha() and not internal
 

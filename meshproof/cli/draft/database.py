@@ -23,7 +23,7 @@ from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import POLICY_INTENT
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import POSTGRESQL
-from meshproof.model.plan import CLIENT, CLUSTERSET_DOMAIN, DATABASE, DatabasePlan, PolicyPlan
+from meshproof.model.plan import CLIENT, CLUSTERSET_DOMAIN, DATABASE, REGIONAL_KEYS, DatabasePlan, PolicyPlan
 from meshproof.probes.observers.formation.discovery import discover_databases
 from meshproof.probes.runtime.cni_api import SERVED_GROUP, STORED_GROUP, served_groups
 from meshproof.provision.errors import ProvisionError
@@ -137,9 +137,10 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
     section = merge({survey.context: survey.database for survey in found.values()})
     namespaces = {name: survey.members[0]["metadata"]["namespace"] for name, survey in found.items()}
     section["namespaces"] = observed(namespaces, "the pods")
-    counts = {name: survey.database["replicas"].value for name, survey in found.items()}
-    if others := {name: count for name, count in counts.items() if count != section["replicas"].value}:
-        section["replicas_by_region"] = observed(others, "the number of pods; remove it if pods are missing")
+    for key in REGIONAL_KEYS:
+        values = {name: survey.database[key].value for name, survey in found.items()}
+        if others := {name: value for name, value in values.items() if value != section[key].value}:
+            section[f"{key}_by_region"] = observed(others, "remove it if the regions should not differ")
     section["must_survive"] = assumed([], "list the SQL databases that must survive the loss of a region")
     for name in regions.keys() - found.keys():
         regions[name].problems.append(f"no database pods were found; add {name} to database.namespaces")
@@ -156,6 +157,9 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
     subjects = [words for policy in policies for words in _subjects(policy)]
     region_label = _region_label(regions)
     labels = sorted(_service_selector(survey).items(), key=lambda label: (label[0] == region_label, label))
+    # A label with the name of a Helm release may differ by region.
+    selectors = [_service_selector(each).items() for each in regions.values() if each.members]
+    labels = [label for label in labels if all(label in selector for selector in selectors)] or labels
     selected = [label for label in labels if any(words.issuperset(label) for words in subjects)]
     key, value = (selected or labels)[0]
     ports = database["ports"].value

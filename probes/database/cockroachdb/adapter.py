@@ -98,7 +98,7 @@ class CockroachDB:
         self._access: DatabaseAccess = fleet.database
         self._regions = tuple(region.name for region in fleet.plan.regions)
         self._service_hosts = {
-            region: f"{self._plan.public_service}.{zone_of(fleet.plan, region)}" for region in self._regions
+            region: f"{self._plan.public_service_in(region)}.{zone_of(fleet.plan, region)}" for region in self._regions
         }
         self.database = temporary.unique_name()
         self._members = members

@@ -312,7 +312,10 @@ def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, 
 
 def _probe_gateway(database: PatroniClient, region: str) -> Gateway:
     """Connect to a region's public Service. The result names the node that answered by its IP address."""
-    host, port = f"{database.plan.public_service}.{zone_of(database.fleet.plan, region)}", database.plan.sql_port
+    host, port = (
+        f"{database.plan.public_service_in(region)}.{zone_of(database.fleet.plan, region)}",
+        database.plan.sql_port,
+    )
     endpoint = f"{host}:{port}"
     try:
         with closing(database.connect_host(region, host, within=TIMEOUT)) as session:

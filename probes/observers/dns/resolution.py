@@ -252,7 +252,8 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
             read_service(cluster.region, service)
             for service in services
             if service["metadata"]["namespace"] == namespace
-            and service["metadata"]["name"] in (database.service, database.public_service)
+            and service["metadata"]["name"]
+            in (database.service_in(cluster.region), database.public_service_in(cluster.region))
         ),
         members=tuple(
             DatabasePodDns(cluster.region, pod["metadata"]["name"], namespace, ipv4_of(pod), ready=is_ready(pod))
@@ -560,7 +561,7 @@ def _database_queries(
     plan: Plan, facts: Dns, client: str, owner: str, local: Callable[..., DnsQuery]
 ) -> Iterator[DnsQuery]:
     database, zone = database_of(plan), zone_of(plan, owner)
-    headless = (each for each in facts.services if (each.region, each.name) == (owner, database.service))
+    headless = (each for each in facts.services if (each.region, each.name) == (owner, database.service_in(owner)))
     port_name = next((name for service in headless for name, _ in service.ports if name), None)
     for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
         query = partial(local, owner=owner, protocol=protocol)
@@ -569,8 +570,10 @@ def _database_queries(
         yield query(QueryPurpose.DATABASE_MEMBERS, headless_name(plan, owner))
         if owner == client or not plan.uses_clusterset:
             if port_name:
-                yield query(QueryPurpose.DATABASE_PORTS, f"_{port_name}._tcp.{database.service}.{zone}", kind="SRV")
-            yield query(QueryPurpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
+                yield query(
+                    QueryPurpose.DATABASE_PORTS, f"_{port_name}._tcp.{database.service_in(owner)}.{zone}", kind="SRV"
+                )
+            yield query(QueryPurpose.DATABASE_PUBLIC, f"{database.public_service_in(owner)}.{zone}")
 
 
 def _resolver_queries(
@@ -581,7 +584,9 @@ def _resolver_queries(
     for pod in pods:
         yield local(QueryPurpose.IPV6, database.pod_fqdn(owner, pod), owner, kind="AAAA")
     if owner == client or not plan.uses_clusterset:
-        yield local(QueryPurpose.IPV6, f"{database.public_service}.{zone_of(plan, owner)}", owner, kind="AAAA")
+        yield local(
+            QueryPurpose.IPV6, f"{database.public_service_in(owner)}.{zone_of(plan, owner)}", owner, kind="AAAA"
+        )
     for pod in pods[:1]:
         if (name := database.join_name(owner, pod)) != database.pod_fqdn(owner, pod):
             yield local(QueryPurpose.SEARCH, f"{name}.{zone_of(plan, client)}", client)
@@ -590,7 +595,7 @@ def _resolver_queries(
 def _pod_names(plan: Plan, region: str, members: Iterable[DatabasePodDns]) -> list[str]:
     """Return the names of a region's database pods, including missing ones if they are numbered as in a StatefulSet."""
     database = database_of(plan)
-    numbered = [f"{database.service}-{number}" for number in range(database.replicas_in(region))]
+    numbered = [f"{database.service_in(region)}-{number}" for number in range(database.replicas_in(region))]
     observed = {member.pod for member in members if member.region == region}
     return numbered if observed <= set(numbered) else sorted(observed)
 

@@ -73,7 +73,9 @@ def read_stateful_sets(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the StatefulSets that refer to the headless Service, by `serviceName` or name. Raises ApiError."""
     namespace, region = database.namespace(cluster.region), cluster.region
     items = cluster.items(f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
-    matching = [obj for obj in items if database.service in (obj["metadata"]["name"], obj["spec"].get("serviceName"))]
+    matching = [
+        obj for obj in items if database.service_in(region) in (obj["metadata"]["name"], obj["spec"].get("serviceName"))
+    ]
     return Workloads(stateful_sets=tuple(read_stateful_set(region, obj, database) for obj in matching))
 
 

@@ -97,11 +97,11 @@ def _service_paths(clusters: Clusters, prober: PairProber) -> Iterator[ServicePa
     ).items():
         if database.sql_port in _client_ports(plan, region, region):
             specs = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in services}
-            spec = specs.get((database.namespace(region), database.public_service), {})
+            spec = specs.get((database.namespace(region), database.public_service_in(region)), {})
             # With the policy Local, a node without a database pod drops the connection by design.
             if (address := cluster_ipv4(spec)) and spec.get("internalTrafficPolicy") != "Local":
                 for node in (node for node in prober.nodes() if node[0] == region):
-                    sample = ServiceSample(node, SampleKind.DATABASE, f"Service {database.public_service}")
+                    sample = ServiceSample(node, SampleKind.DATABASE, f"Service {database.public_service_in(region)}")
                     yield ServicePath(sample, "connect", address, database.sql_port)
 
 

@@ -177,7 +177,7 @@ def plan_auth_probes(
             yield HandshakeProbe(member, DatabasePort.CONSOLE, member.fqdn)
         if source in sql_clients and source != member.region:
             # A certificate that is valid for the source region's name could impersonate that region's nodes.
-            yield HandshakeProbe(member, DatabasePort.SQL, plan.pod_fqdn(source, f"{plan.service}-0"))
+            yield HandshakeProbe(member, DatabasePort.SQL, plan.pod_fqdn(source, f"{plan.service_in(source)}-0"))
         if source in console_clients:
             yield LoginProbe(member, DatabasePort.CONSOLE, LoginKind.PLAINTEXT, "")
         if source not in sql_clients:

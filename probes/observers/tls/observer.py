@@ -48,7 +48,7 @@ def observe_tls(clusters: Clusters, probe_set: ProbeSet) -> Tls:
     ).items():
         members += pods
         if not pods:
-            error = f"Service {plan.service} has no pods"
+            error = f"Service {plan.service_in(region)} has no pods"
             gaps.append(Gap(region, "database pods", error, ("files", "presented", "logins")))
     cas = tuple(describe_certificates(trusted))
     if Capability.SECRETS not in clusters.fleet.effective_capabilities:

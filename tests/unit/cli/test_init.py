@@ -436,3 +436,22 @@ def test_reports_meshed_cluster_without_context(clusters, capsys, mesh, third):
         mesh(cluster)
     init(code=11)
     assert f"{third}), but this file has 2 in all; pass --context" in capsys.readouterr().err
+
+
+def test_each_region_has_its_own_release_name(clusters):
+    for cluster in clusters:
+        name = f"db{cluster.number}"
+        labels = {"instance": name, "name": "cockroachdb"}
+        for service, address in ((name, "None"), (f"{name}-public", "172.20.7.7")):
+            spec = {"clusterIP": address, "selector": labels, "ports": [{"port": 26257}]}
+            cluster.add("services", f"db/{service}", spec=spec)
+        command = ["bash", "-ecx", START.format(cluster.number)]
+        cluster.pod(f"db/{name}-0", labels, ("StatefulSet", name), {"serviceAccountName": name}, command=command)
+        cluster.add("networkpolicies", "db/deny", spec={"podSelector": {}})
+    draft = init()
+    assert {key: value for key, value in draft["database"].items() if key.endswith("_by_region")} == {
+        "service_by_region": {"db-2": "db2"},
+        "public_service_by_region": {"db-2": "db2-public"},
+        "service_account_by_region": {"db-2": "db2"},
+    }
+    assert draft["policy"]["roles"]["database"] == "name=cockroachdb"

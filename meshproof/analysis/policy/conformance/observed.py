@@ -224,7 +224,7 @@ def planned_pod(plan: Plan, region: str) -> Endpoint:
         cluster=region,
         namespace=database.namespace(region),
         node=f"node of {region}",
-        service_account=database.service_account,
+        service_account=database.service_account_in(region),
         labels=intent_of(plan).labels(DATABASE, region),
     )
 
