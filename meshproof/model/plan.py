@@ -186,6 +186,10 @@ class RouteReflectors(Section):
     )
 
 
+CLOUD_DNS = IPv4Address("169.254.169.254")
+"""The metadata server, at which Cloud DNS for GKE answers on every node."""
+
+
 class RegionPlan(Section, kw_only=True):
     """One region: a VPC and its Kubernetes cluster."""
 
@@ -211,7 +215,7 @@ class RegionPlan(Section, kw_only=True):
         "the ClusterIP of kube-dns; by default the tenth address of service_cidr", default=None, example="172.20.0.10"
     )
     node_local_dns: Address | None = setting(
-        "the address of NodeLocal DNSCache, if pods query it instead of dns_address",
+        "the address of NodeLocal DNSCache or of Cloud DNS for GKE, if pods query it instead of dns_address",
         default=None,
         example="169.254.20.10",
     )
@@ -297,6 +301,11 @@ class RegionPlan(Section, kw_only=True):
     def resolver(self) -> IPv4Address:
         """The nameserver of the cluster's pods."""
         return self.node_local_dns or self.dns_address
+
+    @property
+    def uses_cloud_dns(self) -> bool:
+        """Whether pods query Cloud DNS for GKE, so that any DNS servers in the cluster are idle."""
+        return self.resolver == CLOUD_DNS
 
     @property
     def api_service_name(self) -> str:

@@ -274,7 +274,7 @@ def _check_region_cidrs(region: RegionPlan, at: Location) -> Iterator[Problem]:
     if services.num_addresses <= DNS_HOST + 1 and region.dns_address == services[-1]:
         yield Problem((*at, "service_cidr"), "has no tenth address", "a larger CIDR, or dns_address", str(services))
     elif region.dns_address.is_link_local:
-        expected = "the ClusterIP of the DNS Service; the address of NodeLocal DNSCache belongs in node_local_dns"
+        expected = "the ClusterIP of the DNS Service; NodeLocal DNSCache or Cloud DNS belongs in node_local_dns"
         yield Problem((*at, "dns_address"), "is link-local", expected, str(region.dns_address))
     elif region.dns_address not in services:
         yield Problem(

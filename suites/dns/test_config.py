@@ -54,6 +54,9 @@ from meshproof.model.verdict import Findings
 
 MIN_DNS_NODES = 2
 
+_NO_SERVERS = not_applicable(
+    "the clusters' DNS servers are configured correctly", "pods query Cloud DNS (regions[].node_local_dns)"
+)
 _NO_FORWARDING = not_applicable(
     "remote zones are forwarded", "remote names come from the Multi-Cluster Services API (regions[].clusterset_id)"
 )
@@ -62,6 +65,8 @@ _NO_FORWARDING = not_applicable(
 @requirement("NET-DNS-001")
 def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every cluster forwards exactly the zones of the other regions, which exist (NET-DNS-001)."""
+    if _only_cloud_dns(plan):
+        return _NO_SERVERS
     if plan.uses_clusterset:
         return _NO_FORWARDING
     corefiles = server_corefiles(dns)
@@ -172,6 +177,8 @@ def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> b
 @requirement("NET-DNS-002")
 def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no cluster forwards its own zone and that there is no forwarding loop (NET-DNS-002)."""
+    if _only_cloud_dns(plan):
+        return _NO_SERVERS
     corefiles = server_corefiles(dns)
     violations: list[Finding] = []
     warnings: list[str] = []
@@ -211,6 +218,8 @@ def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
 @requirement("NET-DNS-016")
 def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no controller reverts the ConfigMap that forwards remote zones (NET-DNS-016)."""
+    if _only_cloud_dns(plan):
+        return _NO_SERVERS
     if plan.uses_clusterset:
         return _NO_FORWARDING
     reconciled = {(region, rule.zone): reconciler for region, rule, reconciler in _reconciled_forwards(plan, dns)}
@@ -237,6 +246,8 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
 @requirement("NET-DNS-004")
 def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
+    if _only_cloud_dns(plan):
+        return _NO_SERVERS
     violations: list[Finding] = []
     warnings: list[str] = []
     for region, corefile in all_corefiles(dns):
@@ -287,6 +298,8 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
 @requirement("NET-DNS-005")
 def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
+    if _only_cloud_dns(plan):
+        return _NO_SERVERS
     if plan.uses_clusterset:
         return _NO_FORWARDING
     violations, warnings = check_samples(plan, (each for each in dns.samples if each.kind is SampleKind.UPSTREAM))
@@ -342,6 +355,8 @@ def _file_upstreams(subject: str, forward: Forward, owner: str) -> Iterator[Find
 @requirement("NET-DNS-014")
 def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
     """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
+    if _only_cloud_dns(plan):
+        return _NO_SERVERS
     found = Findings(gaps=_config_gaps(plan, dns, "frontends", "servers") + _unread_imports(dns))
     for region, other, rule in planned_forwards(plan, dns):
         found.examined += 1
@@ -399,6 +414,8 @@ def _servers_on_too_few_nodes(plan: Plan, dns: Dns) -> Iterator[Finding]:
 @requirement("NET-DNS-011")
 def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
     """Verify that cached records expire within the DNS change budget (NET-DNS-011)."""
+    if _only_cloud_dns(plan):
+        return _NO_SERVERS
     if plan.uses_clusterset:
         return _NO_FORWARDING
     corefiles, limit = server_corefiles(dns), plan.budgets.dns_change.total_seconds()
@@ -439,6 +456,10 @@ def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int) -> Iterator[int]:
         yield seconds
         # A cached record is served with its remaining TTL, so the next cache adds only its minimum TTL.
         ttl = 0 if seconds else ttl
+
+
+def _only_cloud_dns(plan: Plan) -> bool:
+    return all(region.uses_cloud_dns for region in plan.regions)
 
 
 def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:

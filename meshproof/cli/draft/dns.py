@@ -3,14 +3,22 @@
 from collections.abc import Sequence
 
 from meshproof.analysis.dns.coredns import trace_query, zone_forwards
-from meshproof.analysis.dns.forwarding import load_configuration
+from meshproof.analysis.dns.forwarding import kube_dns_corefile, load_configuration
 from meshproof.analysis.parsers.corefile import Corefile, normalize_dns_name
-from meshproof.cli.draft.document import assumed, observed
+from meshproof.cli.draft.document import assumed, estimated, observed
 from meshproof.cli.draft.survey import Survey
 from meshproof.kube.database import controller_of
-from meshproof.kube.errors import ProbeError
-from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DnsPlan
-from meshproof.probes.observers.dns.discovery import find_cluster_dns, find_node_cache, read_configuration, server_flag
+from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.logs import ignore_errors
+from meshproof.model.plan import CLOUD_DNS, CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DnsPlan
+from meshproof.probes.observers.dns.discovery import (
+    ClusterDns,
+    find_cluster_dns,
+    find_node_cache,
+    kube_dns_domain,
+    read_configuration,
+    server_flag,
+)
 
 
 def read_dns(survey: Survey) -> None:
@@ -32,7 +40,27 @@ def read_dns(survey: Survey) -> None:
     mounted = {volume["configMap"]["name"] for volume in volumes if "configMap" in volume}
     if mounted - set(DnsPlan.config_maps):
         survey.dns["config_maps"] = observed(sorted(mounted), "the volumes of the DNS pods")
-    survey.corefile = load_configuration(read_configuration(survey.cluster, servers))
+    domain = _custom_gke_domain(survey, servers)
+    survey.corefile = (
+        kube_dns_corefile(domain)
+        if domain and not servers.pods
+        else load_configuration(read_configuration(survey.cluster, servers))
+    )
+    if domain and all(rule.zone == "." for rule in zone_forwards(survey.corefile)):
+        basis = "Cloud DNS, because kube-dns has a custom domain and no stub domains"
+        survey.region.setdefault("node_local_dns", estimated(str(CLOUD_DNS), basis))
+
+
+def _custom_gke_domain(survey: Survey, servers: ClusterDns) -> str:
+    """Return the domain of kube-dns on Google Cloud, or "" for the default. Cloud DNS with VPC scope sets one."""
+    if not any(node["spec"].get("providerID", "").startswith("gce:") for node in survey.nodes):
+        return ""
+    pods = list(servers.pods)
+    if not pods:  # an idle kube-dns may be scaled to zero
+        with ignore_errors("reading the Deployment kube-dns", ApiError):
+            deployment = survey.cluster.get(f"/apis/apps/v1/namespaces/{servers.namespace}/deployments/kube-dns")
+            pods.append(deployment["spec"]["template"])
+    return next((domain for domain in map(kube_dns_domain, pods) if domain != CLUSTER_DOMAIN), "")
 
 
 def relate_dns(surveys: Sequence[Survey]) -> None:

@@ -19,6 +19,9 @@ from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 
 DEFAULT_SELECTOR = {"k8s-app": "kube-dns"}
 
+SERVICE_NAMES = ("kube-dns", "dns-default")
+"""The usual name of the DNS Service, and OpenShift's."""
+
 K3S_OWNER_ANNOTATION = "objectset.rio.cattle.io/owner-gvk"
 """Annotation with which k3s marks the objects of its packaged components."""
 
@@ -95,7 +98,7 @@ def _is_dns_service(service: KubeObject, address: IPv4Address | None) -> bool:
     spec = service["spec"]
     if not spec.get("selector") or not (cluster_ip := cluster_ipv4(spec)):
         return False
-    marked = service["metadata"]["name"] == "kube-dns" or "kubernetes.io/cluster-service" in _labels(service)
+    marked = service["metadata"]["name"] in SERVICE_NAMES or "kubernetes.io/cluster-service" in _labels(service)
     return (cluster_ip == address or marked) and any(port["port"] == DNS_PORT for port in spec.get("ports") or ())
 
 

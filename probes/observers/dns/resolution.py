@@ -226,6 +226,8 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     pods = cluster.items("/api/v1/pods")
     nodes = cluster.items("/api/v1/nodes")
     dns = find_cluster_dns(cluster, plan.region(cluster.region).dns_address)
+    if plan.region(cluster.region).uses_cloud_dns:
+        dns = replace(dns, pods=())  # no pod queries them
     servers, exposing = dns.pods, list(filter(dns.is_behind, services))
     configuration, cache, gaps = _read_configurations(cluster, plan, dns, pods)
     reload_s = reload_interval(load_configuration(configuration)) if configuration else RELOAD_S
@@ -301,6 +303,9 @@ def _read_configurations(
 ) -> tuple[DnsConfiguration | None, DnsConfiguration | None, list[Gap]]:
     """Read the configuration of the servers and of NodeLocal DNSCache. One alone does not show a query's path."""
     cache, region = find_node_cache(pods), plan.region(cluster.region)
+    if region.uses_cloud_dns:
+        reason = "the configuration of Cloud DNS cannot be read"
+        return None, None, [Gap(region.name, "DNS servers", reason, ("configurations", "servers", "frontends"))]
     if not dns.address and not dns.pods:
         reason = f"no Service at {region.dns_address} selects pods; DNS servers outside the cluster are not supported"
         return None, None, [Gap(region.name, "DNS servers", reason, ("configurations", "servers", "frontends"))]

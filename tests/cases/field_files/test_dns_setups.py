@@ -104,6 +104,7 @@ IMPORTING = with_server(
     {"/dns": {"name": "coredns"}, "/zones": {"name": "zones"}},
 )
 CLUSTERSET = with_regions(clusterset_id="{}")
+CLOUD_DNS = with_regions(cluster_domain="{}.mesh", node_local_dns="169.254.169.254")
 UNREADABLE = merged(BASE, {"objects": {"ConfigMap kube-system/coredns": None}})
 
 SETUPS = {
@@ -193,6 +194,7 @@ def test_upstream_outside_the_clusters(upstream, code, records, outcome):
     ("case", "pod_name", "service_name"),
     [
         (DOMAINS, "{0.pod}.cockroachdb.sql.svc.{0.region}.mesh", "cockroachdb.sql.svc.{0.region}.mesh"),
+        (CLOUD_DNS, "{0.pod}.cockroachdb.sql.svc.{0.region}.mesh", "cockroachdb.sql.svc.{0.region}.mesh"),
         (CLUSTERSET, "{0.pod}.{0.region}.cockroachdb.sql.svc.clusterset.local", "cockroachdb.sql.svc.clusterset.local"),
     ],
 )

@@ -155,6 +155,10 @@ def dual_stack(cluster):
     cluster.dns_pod["status"]["podIPs"] = [{"ip": f"fd00:{cluster.number}::9"}]
 
 
+def openshift_dns(cluster):
+    cluster.objects["services"][1]["metadata"]["name"] = "dns-default"
+
+
 def domain_alias_and_cache(cluster):
     own, other = f"r{cluster.number}.mesh", f"r{3 - cluster.number}.mesh"
     cluster.dns["Corefile"] += (
@@ -210,6 +214,7 @@ def operator(cluster):
         (lambda cluster: cilium_tunnel(cluster, "4789"), "encapsulation: vxlan, tunnel_port: 4789"),
         (lambda cluster: cilium_tunnel(cluster, "0"), "encapsulation: vxlan, tunnel_port: null"),
         (dual_stack, "ipv6_pod_cidr: 'fd00:1::/48'"),
+        (openshift_dns, "dns_address: 172.20.0.10"),
         (domain_alias_and_cache, "cluster_domain: r1.mesh, node_local_dns: 169.254.20.10"),
         (database, "name: db-1, service: crdb, replicas: 3, replicas_by_region: {db-2: 4}, operator: null"),
         (partial(computed_locality, value="${REGION}"), "name: r1"),
