@@ -62,7 +62,7 @@ def _certificates(lab: LabTopology) -> Iterator[Fault]:
         "SEC-TLS-003",
         EditSecret(second.name, secret, lambda *_: {"ca.crt": untrusted_ca_pem()}),
     )
-    without_service = partial(issue, names=[name for name in names if name != plan.public_service])
+    without_service = partial(issue, names=[name for name in names if not name.startswith(plan.public_service)])
     with_remote = partial(issue, names=dict.fromkeys([*names, *planned_sans(lab.plan, first.name)]))
     server_only = partial(issue, usages=(ExtendedKeyUsageOID.SERVER_AUTH,))
     # Running members keep serving the previous certificate.

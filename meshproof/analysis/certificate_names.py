@@ -1,7 +1,12 @@
 """The names that a database node's certificate must have, and how a name is matched."""
 
-from meshproof.analysis.formation.members import database_of
-from meshproof.model.facts import Certificate
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+from meshproof.analysis.formation.members import PlannedMember, database_of, join_targets, pod_templates
+from meshproof.analysis.parsers.cockroach import StartCommand, expanded_start
+from meshproof.model.facts import Certificate, Workloads
 from meshproof.model.plan import Plan
 
 
@@ -13,7 +18,7 @@ def matches_hostname(certificate: Certificate, name: str) -> bool:
 
 
 def planned_sans(plan: Plan, region: str) -> tuple[str, ...]:
-    """Return the DNS SANs that a region's node certificate needs besides the IP SAN 127.0.0.1."""
+    """Return the DNS SANs that CockroachDB's guides give a region's node certificate. Not all need be in use."""
     database = database_of(plan)
     suffixes = ("", f".{database.namespace(region)}", f".{database.zone(region)}")
     names = (
@@ -22,6 +27,33 @@ def planned_sans(plan: Plan, region: str) -> tuple[str, ...]:
         for suffix in suffixes
     )
     return tuple(dict.fromkeys(("localhost", *names, database.pod_fqdn(region, "*"))))
+
+
+def dialled_names(plan: Plan, workloads: Workloads, members: Iterable[PlannedMember]) -> dict[PlannedMember, set[str]]:
+    """Return the names under which peers verify each pod: its FQDN, what it advertises, and entries of join lists."""
+    names = defaultdict(set, {member: {member.name} for member in members})
+    for region, start in _start_commands(workloads):
+        targets = join_targets(plan, workloads, region)
+        for host in map(_hostname, start.join_addresses):
+            for member in targets.get(host, ()):
+                names[member].add(host)
+        # The first label is a variable for the pod's name.
+        domain = _hostname(start.value("--advertise-host", "--advertise-addr")).partition(".")[2]
+        for member, dialled in names.items():
+            if member.region == region and (host := f"{member.pod}.{domain}") in targets:
+                dialled.add(host)
+    return dict(names)
+
+
+def _start_commands(workloads: Workloads) -> Iterator[tuple[str, StartCommand]]:
+    for source in pod_templates(workloads).values():
+        with suppress(ValueError):  # DB-FORM-007 reports it
+            if start := expanded_start(source.command, dict(source.variables)):
+                yield source.region, start
+
+
+def _hostname(address: str) -> str:
+    return address.lower().partition(":")[0].removesuffix(".")
 
 
 def chains_to(chain: tuple[Certificate, ...], anchors: set[str]) -> bool:

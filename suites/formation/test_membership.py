@@ -30,6 +30,7 @@ from meshproof.analysis.formation.members import (
     host_of,
     is_external_name,
     is_stand_in,
+    join_targets,
     member_of,
     planned_members,
     pod_templates,
@@ -41,7 +42,6 @@ from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Database, DatabaseNode, DatabasePod, NodeRole, StatefulSet, Workloads
 from meshproof.model.formatting import check_file_first, format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import CLUSTERSET_DOMAIN
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
 
@@ -387,24 +387,6 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads, database
     )
 
 
-def _join_targets(plan: Plan, workloads: Workloads, client: str) -> dict[str, set[PlannedMember]]:
-    """Map every name that resolves to database pods in the region `client` to those pods."""
-    database, members = database_of(plan), expected_members(plan, workloads)
-    targets: dict[str, set[PlannedMember]] = {}
-    for member in sorted(members, key=lambda member: member.region == client):  # local names shadow remote ones
-        targets |= {name: {member} for name in database.pod_aliases(member.region, member.pod, client)}
-    for region, service in sorted(workloads.services, key=lambda service: service[0] == client):
-        prefix = f"*.{database.service_in(region)}"
-        backends = {member for member in members if member.region == region}
-        aliases = (name for name in database.pod_aliases(region, "*", client) if name.startswith(prefix))
-        targets |= {service + name.removeprefix(prefix): backends for name in aliases}
-        if database.clusterset_ids:
-            targets.setdefault(f"{service}.{database.namespace(region)}.svc.{CLUSTERSET_DOMAIN}", set()).update(
-                backends
-            )
-    return targets
-
-
 def _check_join_list(
     plan: Plan, workloads: Workloads, subject: str, region: str, start: StartCommand, gaps: list[Finding]
 ) -> Iterator[Finding]:
@@ -440,7 +422,7 @@ class _JoinEntries:
 
 def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: StartCommand) -> _JoinEntries:
     """Resolve each entry as a pod in `region` would, and check its port."""
-    database, targets = database_of(plan), _join_targets(plan, workloads, region)
+    database, targets = database_of(plan), join_targets(plan, workloads, region)
     entries = _JoinEntries()
     for entry in start.join_addresses:
         host, _, port = entry.lower().partition(":")

@@ -64,7 +64,7 @@ requirements:
     explains: [SEC-TLS-002]
 
   SEC-TLS-004:
-    title: A region's node certificates have all its planned SANs, and each pod's can be verified for its FQDN.
+    title: A region's node certificates are valid for the names that peers and clients dial.
     severity: critical
     needs: [database-workload]
     method:
@@ -73,14 +73,14 @@ requirements:
         Performs TLS handshakes with every pod's SQL and console ports from the other regions, verifying the pod's FQDN
         (RFC 6125). Below the tier `secrets`, examines only the served certificates.
       met: >-
-        Every certificate has `localhost`, 127.0.0.1 (as an address or a DNS name), and both `PUBLIC_SERVICE` and
-        `*.SERVICE` in three forms (bare, with `.NAMESPACE` and with `.NAMESPACE.svc.DOMAIN`). With
-        `regions[].clusterset_id`, it also has the wildcard for the pods' `clusterset.local` names.
+        Every certificate is valid for its pods' FQDNs, the names that they advertise, the entries of join lists that
+        lead to them, and at least one name of `database.public_service`. Any other SAN of CockroachDB's guides that is
+        missing, such as `localhost` or a wildcard, produces a remark. Names computed at startup are not evaluated.
       violated: >-
-        One of these SANs is missing, or a handshake fails verification for a reason other than issuer, validity period
+        A dialled name has no SAN, or a handshake fails verification for a reason other than issuer, validity period
         or key usage, which other requirements cover. Or Go rejects the chain of a SQL port: for a negative serial
         number, a hash weaker than SHA-256, or a key other than RSA of 1024 to 8192 bits, Ed25519 or P-256 to P-521.
-      inconclusive: Secrets could not be read, a region has no node certificate, or a port presented no certificate.
+      inconclusive: Secrets or workloads could not be read, a region has no node certificate, or a port presented none.
     remedy: >-
       Check `database.namespaces`, `database.service` and `database.public_service` in the environment file. If the file
       is correct, reissue the certificate with all SANs, using `cockroach cert create-node`.

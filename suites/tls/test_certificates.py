@@ -6,11 +6,11 @@ from dataclasses import replace
 from datetime import timedelta
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.certificate_names import chains_to, matches_hostname, planned_sans
-from meshproof.analysis.formation.members import database_of, planned_members
+from meshproof.analysis.certificate_names import chains_to, dialled_names, matches_hostname, planned_sans
+from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members
 from meshproof.analysis.go_certificates import rejected_by_go
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
-from meshproof.model.facts import Certificate, DatabasePort, MountedFile, SecretEntry, Tls, Workloads
+from meshproof.model.facts import COCKROACHDB, Certificate, DatabasePort, MountedFile, SecretEntry, Tls, Workloads
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import DatabasePlan
@@ -105,19 +105,20 @@ def _describe_bundle(bundle: Sequence[Certificate]) -> str:
 
 
 @requirement("SEC-TLS-004")
-def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls) -> Verdict:
-    """Verify that node certificates have all planned SANs, and verify for their pods' FQDNs."""
-    violations, examined = [], 0
+def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Workloads) -> Verdict:
+    """Verify that node certificates are valid for the names that peers and clients dial."""
+    pods = {(pod.region, pod.name) for pod in workloads.pods} | {(each.region, each.pod) for each in tls.presented}
+    existing = (PlannedMember(region, pod, database_of(plan).pod_fqdn(region, pod)) for region, pod in pods)
+    dialled, found = dialled_names(plan, workloads, (*planned_members(plan, pods), *existing)), Findings()
     for location, region, certificate in _node_certificates(plan, tls):
-        examined += 1
-        missing = [name for name in planned_sans(plan, region) if name not in certificate.names]
-        # With cert-manager, the Helm chart requests the address as a DNS name.
-        loopback = "127.0.0.1" in certificate.names or any(address.is_loopback for address in certificate.addresses)
-        missing += [] if loopback else ["127.0.0.1"]
-        if missing:
-            observed = f"{format_list(missing, limit=8)} missing"
-            violations.append(Finding(location, f"all SANs planned for {region}", observed))
+        found.examined += 1
+        holders = _holders(tls, certificate, [member for member in dialled if member.region == region])
+        found.add(
+            _check_sans(plan, location, region, certificate, {name for each in holders for name in dialled[each]})
+        )
     gaps = [*gap_findings(tls.gaps, "secrets", "presented"), *_without_node_certificate(plan, tls)]
+    if database_of(plan).engine == COCKROACHDB:  # the stand-in has no join list
+        gaps += gap_findings(workloads.gaps, "stateful_sets", "pods", "services")
     rejected: dict[str, Finding] = {}
     for handshake in tls.presented:
         if handshake.name != database_of(plan).pod_fqdn(handshake.region, handshake.pod):
@@ -130,14 +131,46 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls) -> Verdict:
             observed = f"from {handshake.source}: {handshake.detail}; DNS SANs: {names}"
             rejected.setdefault(subject, Finding(subject, f"successful verification as {handshake.name}", observed))
     return conclude(
-        expected="every node certificate has the SANs planned for its region, and is valid for its pods' FQDNs",
-        examined=examined,
+        expected="every node certificate is valid for the names that peers and clients dial",
+        examined=found.examined,
         what="node certificates",
         measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
-        violations=[*violations, *rejected.values(), *rejected_by_go(tls)],
-        warnings=_left_out(tls),
+        violations=[*found.violations, *rejected.values(), *rejected_by_go(tls)],
+        warnings=[*_left_out(tls), *found.warnings],
         gaps=gaps,
     )
+
+
+def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -> list[PlannedMember]:
+    """Return the pods that a certificate must cover: all, unless some serve it and others serve their own."""
+    served = {
+        (each.region, each.pod): each.chain[0].fingerprint
+        for each in tls.presented
+        if each.port is DatabasePort.SQL and each.chain
+    }
+    observed = [member for member in members if (member.region, member.pod) in served]
+    own = [member for member in observed if served[member.region, member.pod] == certificate.fingerprint]
+    return own if own and own != observed else members
+
+
+def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate, dialled: set[str]) -> Findings:
+    """A usual SAN that nothing is known to dial produces a remark. Clients may use any name of their Service."""
+    database = database_of(plan)
+    public, namespace = database.public_service_in(region), database.namespace(region)
+    missing = sorted(name for name in dialled if not matches_hostname(certificate, name))
+    for_clients = (f"{public}.{database.zone(region)}", f"{public}.{namespace}.svc", f"{public}.{namespace}", public)
+    if public != database.service_in(region) and not any(matches_hostname(certificate, name) for name in for_clients):
+        missing.append(for_clients[0])
+    if missing:
+        observed = f"{format_list(missing, limit=8)} missing"
+        return Findings(violations=[Finding(location, "a SAN for each name that peers and clients dial", observed)])
+    usual = [name for name in planned_sans(plan, region) if not matches_hostname(certificate, name)]
+    # With cert-manager, the Helm chart requests the address as a DNS name.
+    if "127.0.0.1" not in certificate.names and not any(address.is_loopback for address in certificate.addresses):
+        usual.append("127.0.0.1")
+    harm = "an added pod" if database.pod_fqdn(region, "*") in usual else "a client that uses such a name"
+    remark = f"{location}: {format_list(usual, limit=8)} missing, so {harm} would fail verification"
+    return Findings(warnings=[remark] if usual else [])
 
 
 def _has_other_defect(chain: tuple[Certificate, ...], tls: Tls) -> bool:

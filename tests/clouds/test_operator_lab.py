@@ -85,7 +85,7 @@ def test_pod_lost_while_operator_is_down(lab, plant, run):
 def test_node_secret_copied_from_same_namespace_of_another_region(lab, plant, run):
     plant(Patch(WEST, NODE_SECRET, {"data": lab.get(EAST, NODE_SECRET)["data"]}))
 
-    assert f"*.cockroachdb.{OPERATOR_NAMESPACE}.svc.cluster.{WEST}" in violation(run, "SEC-TLS-004")
+    assert f".cockroachdb.{OPERATOR_NAMESPACE}.svc.cluster.{WEST}" in violation(run, "SEC-TLS-004")
 
 
 def test_tls_secret_with_key_of_another_certificate(lab, plant, run):

@@ -163,3 +163,21 @@ def client_regions(plan: Plan, region: str, port: int) -> list[str]:
     if not (plan.policy and plan.protects_database and any(role.name == CLIENT for role in plan.policy.roles)):
         return names
     return [name for name in names if port in plan.policy.ports((CLIENT, name), (DATABASE, region))]
+
+
+def join_targets(plan: Plan, workloads: Workloads, client: str) -> dict[str, set[PlannedMember]]:
+    """Map every name that resolves to database pods in the region `client` to those pods."""
+    database, members = database_of(plan), expected_members(plan, workloads)
+    targets: dict[str, set[PlannedMember]] = {}
+    for member in sorted(members, key=lambda member: member.region == client):  # local names shadow remote ones
+        targets |= {name: {member} for name in database.pod_aliases(member.region, member.pod, client)}
+    for region, service in sorted(workloads.services, key=lambda service: service[0] == client):
+        prefix = f"*.{database.service_in(region)}"
+        backends = {member for member in members if member.region == region}
+        aliases = (name for name in database.pod_aliases(region, "*", client) if name.startswith(prefix))
+        targets |= {service + name.removeprefix(prefix): backends for name in aliases}
+        if database.clusterset_ids:
+            targets.setdefault(f"{service}.{database.namespace(region)}.svc.{CLUSTERSET_DOMAIN}", set()).update(
+                backends
+            )
+    return targets

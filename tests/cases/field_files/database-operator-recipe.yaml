@@ -17,7 +17,8 @@ advertised: <pod>.cockroachdb.db.svc.cluster.<region>:26258
 certificates:
   node:
     names: [localhost, cockroachdb-public, cockroachdb-public.db, cockroachdb-public.db.svc.cluster.<region>,
-            "*.cockroachdb", "*.cockroachdb.db", "*.cockroachdb.db.svc.cluster.<region>"]
+            "*.cockroachdb", "*.cockroachdb.db", "*.cockroachdb.db.svc.cluster.<region>",
+            cockroachdb-join, cockroachdb-join.db, cockroachdb-join.db.svc.cluster.<region>]
 files:
   ca.crt: {holds: ca certificate, mode: "440", owner: 0}
   node.key: {mode: "440"}
@@ -64,3 +65,10 @@ twin:
     Service <ns>/cockroachdb-join: {spec: {selector: {app: other}}}
     Secret <ns>/node-tls: {data: {tls.key: root key}}
   right: {DB-FORM-007: violated, DB-FORM-008: violated, SEC-TLS-003: violated, SEC-TLS-009: violated}
+variants:
+  join-name-not-in-certificate:  # members run on, but no new pod can join
+    certificates: {node: {names: [cockroachdb-public, "*.cockroachdb.db.svc.cluster.<region>"]}}
+    right: {SEC-TLS-004: violated, DB-FORM-007: met}
+  remote-join-name-not-in-certificate:
+    certificates: {node: {names: [cockroachdb-public, "*.cockroachdb.db.svc.cluster.<region>", cockroachdb-join]}}
+    right: {SEC-TLS-004: violated}

@@ -2,11 +2,12 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
 from meshproof.analysis.certificate_names import chains_to, matches_hostname
-from meshproof.model.facts import DatabasePort, Gap, LoginKind
+from meshproof.model.facts import DatabasePort, Gap, LoginKind, Workloads
 from meshproof.model.verdict import Outcome
 from meshproof.suites.tls.test_authentication import (
     test_console_requires_https,
@@ -29,6 +30,7 @@ from tests.unit.analysis.tls.tls_world import (
     without,
 )
 
+check_names = partial(test_node_certificates_have_planned_sans, workloads=Workloads())
 JUDGE_BY_ATTEMPT = {
     LoginKind.PLAINTEXT: test_plaintext_is_rejected,
     LoginKind.WITHOUT_CREDENTIALS: test_login_requires_credentials,
@@ -112,7 +114,7 @@ def test_console_with_untrusted_ca():
         conforming_tls(), "presented", lambda s: console(s) and s.region == EAST, chain=(foreign,), verified=False
     )
     assert outcome(test_console_requires_https, tls) is Outcome.VIOLATED
-    assert outcome(test_node_certificates_have_planned_sans, tls) is Outcome.MET
+    assert outcome(check_names, tls) is Outcome.MET
 
 
 def test_console_without_tls():
@@ -135,7 +137,7 @@ def test_reports_hostname_mismatch(port):
     served = replace(NODES[EAST], names=("localhost", f"cockroachdb-0.{EAST}.svc.cluster.local"))
     where = lambda handshake: handshake.region == EAST and handshake.port is port  # noqa: E731
     tls = change(conforming_tls(), "presented", where, chain=(served,), verified=False)
-    verdict = test_node_certificates_have_planned_sans(PLAN, tls)
+    verdict = check_names(PLAN, tls)
     assert verdict.outcome is Outcome.VIOLATED
     assert port.value in verdict.findings[-1].subject.lower()
 
@@ -144,7 +146,7 @@ def test_reports_unexplained_verification_failure():
     tls = change(
         conforming_tls(), "presented", lambda s: bool(s.verified), verified=False, detail="unsupported purpose"
     )
-    assert outcome(test_node_certificates_have_planned_sans, tls) is Outcome.VIOLATED
+    assert outcome(check_names, tls) is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -154,7 +156,7 @@ def test_reports_unexplained_verification_failure():
 def test_other_defects_are_not_hostname_errors(fields):
     served = replace(NODES[EAST], **fields)
     tls = change(conforming_tls(), "presented", lambda s: s.region == EAST, chain=(served,), verified=False)
-    assert outcome(test_node_certificates_have_planned_sans, tls) is Outcome.MET
+    assert outcome(check_names, tls) is Outcome.MET
 
 
 @pytest.mark.parametrize(

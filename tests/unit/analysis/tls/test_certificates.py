@@ -36,12 +36,13 @@ from tests.unit.analysis.tls.tls_world import (
 )
 
 check_subjects = partial(test_common_names_and_key_usages, workloads=Workloads())
+check_names = partial(test_node_certificates_have_planned_sans, workloads=Workloads())
 JUDGES = (
     test_privileged_keys_are_not_exposed,
     test_key_file_modes,
     test_all_regions_trust_planned_ca,
     test_node_certificates_are_regional,
-    test_node_certificates_have_planned_sans,
+    check_names,
     test_node_and_client_secrets_exist,
     check_subjects,
     test_certificate_validity,
@@ -101,25 +102,48 @@ def test_allows_planned_ca_rotation():
     assert verdict_of(test_all_regions_trust_planned_ca, tls).outcome is Outcome.VIOLATED
 
 
-@pytest.mark.parametrize("name", NODES[EAST].names)
-def test_a_planned_name_is_missing(name):
-    incomplete = replace(NODES[EAST], names=tuple(other for other in NODES[EAST].names if other != name))
-    assert f"{name} missing" in violated(
-        test_node_certificates_have_planned_sans, serve(conforming_tls(), EAST, incomplete)
-    )
+def without_names(prefix):
+    names = tuple(name for name in NODES[EAST].names if not name.startswith(prefix))
+    return serve(conforming_tls(), EAST, replace(NODES[EAST], names=names))
 
 
-def test_the_loopback_address_is_missing():
-    incomplete = replace(NODES[EAST], addresses=())
-    assert "127.0.0.1 missing" in violated(
-        test_node_certificates_have_planned_sans, serve(conforming_tls(), EAST, incomplete)
-    )
+@pytest.mark.parametrize(("prefix", "name"), [("*.", "cockroachdb-0.cockroachdb"), ("cockroachdb-public",) * 2])
+def test_a_dialled_name_is_missing(prefix, name):
+    assert f"{name}.{PLAN.database.zone(EAST)}" in violated(check_names, without_names(prefix))
+
+
+@pytest.mark.parametrize("name", sorted({*NODES[EAST].names, "127.0.0.1"} - {PLAN.database.pod_fqdn(EAST, "*")}))
+def test_a_usual_name_that_nothing_dials_is_a_remark(name):
+    node = NODES[EAST]
+    names, addresses = (tuple(each for each in sans if str(each) != name) for sans in (node.names, node.addresses))
+    verdict = check_names(PLAN, serve(conforming_tls(), EAST, replace(node, names=names, addresses=addresses)))
+    assert verdict.outcome is Outcome.MET
+    assert f"{name} missing" in verdict.warnings[0]
+
+
+def test_each_pod_may_have_its_own_certificate():
+    def own(handshake, pod):
+        name = PLAN.database.pod_fqdn(handshake.region, pod)
+        leaf = replace(handshake.chain[0], fingerprint=name, names=(name, "cockroachdb-public"))
+        return replace(handshake, pod=pod, name=name, chain=(leaf,))
+
+    tls = conforming_tls()
+    presented = tuple(own(each, f"cockroachdb-{n}") for each in tls.presented if each.verified for n in range(3))
+    verdict = check_names(PLAN, replace(tls, secrets=(), presented=presented, handshakes_only=True))
+    assert verdict.outcome is Outcome.MET
+    assert "an added pod would fail" in verdict.warnings[-1]
+
+
+def test_unread_join_lists_are_inconclusive():
+    plan = replace(PLAN, database=replace(PLAN.database, engine="cockroachdb"))
+    workloads = Workloads(gaps=(Gap(EAST, "StatefulSets", "403: forbidden", ("stateful_sets",)),))
+    assert check_names(plan, conforming_tls(), workloads=workloads).outcome is Outcome.INCONCLUSIVE
 
 
 def test_checks_served_certificate():
     old = replace(NODES[EAST], fingerprint="old", names=("localhost",))
     tls = change(conforming_tls(), "presented", lambda handshake: handshake.region == EAST, chain=(old,))
-    assert "served by" in violated(test_node_certificates_have_planned_sans, tls)
+    assert "served by" in violated(check_names, tls)
 
 
 def test_reports_shared_key():

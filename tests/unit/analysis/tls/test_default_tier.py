@@ -2,13 +2,14 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
 import pytest
 
 from meshproof.cli.coverage import predict_coverage
-from meshproof.model.facts import DatabasePort
+from meshproof.model.facts import DatabasePort, Workloads
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, AllowedFlow
 from meshproof.model.tier import Tier
@@ -23,7 +24,7 @@ from tests.unit.analysis.tls.tls_world import AT, EAST, PLAN, conforming_tls
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 ISSUER = checks.test_all_regions_trust_planned_ca
-NAMES = checks.test_node_certificates_have_planned_sans
+NAMES = partial(checks.test_node_certificates_have_planned_sans, workloads=Workloads())
 VALIDITY = checks.test_certificate_validity
 ALL = (ISSUER, NAMES, VALIDITY, checks.test_node_certificates_are_regional)
 SERVED = replace(conforming_tls(), secrets=(), files=(), handshakes_only=True)
