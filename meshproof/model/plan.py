@@ -968,6 +968,12 @@ class Plan(Section, kw_only=True):
         """The VPC or node CIDRs of all regions."""
         return tuple(cidr for region in self.regions for cidr in region.underlay_cidrs)
 
+    def may_omit_tunnel(self, region: str, other: str) -> bool:
+        """Return whether Calico's CrossSubnet mode can apply between two regions, because they share a node subnet."""
+        return self.cni_settings.cross_subnet and overlaps(
+            self.region(region).node_cidrs, *self.region(other).node_cidrs
+        )
+
     @property
     def dual_stack(self) -> bool:
         """Whether pod reachability and network policy must hold over IPv6 too."""

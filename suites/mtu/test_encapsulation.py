@@ -63,7 +63,7 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
         return not_applicable("packets between clusters are encapsulated", NO_ENCAPSULATION)
     if plan.encrypted:
         return not_applicable("packets between clusters are encapsulated", ENCRYPTED)
-    headers = _check_outer_headers(encapsulation, inventory, facts)
+    headers = _check_outer_headers(plan, inventory, facts)
     pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
     return conclude(
         expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
@@ -89,8 +89,9 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
     )
 
 
-def _check_outer_headers(encapsulation: Encapsulation, inventory: Inventory, facts: EncapsulationFacts) -> Findings:
+def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Findings:
     """Check the outer header of each captured probe packet."""
+    encapsulation = plan.encapsulation
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
     devices = grouped(((device.region, device.node), device) for device in facts.tunnels)
     deviations: defaultdict[tuple[str, bool], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
@@ -102,6 +103,8 @@ def _check_outer_headers(encapsulation: Encapsulation, inventory: Inventory, fac
                 continue
             found.examined += 1
             source, target = _direction(capture, packet)
+            if packet.inner_destination is None and plan.may_omit_tunnel(source[0], target[0]):
+                continue
             if packet.dont_fragment and packet.inner_destination is not None and encapsulation in FRAGMENTABLE:
                 df_set.add((source, target))
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
@@ -140,8 +143,8 @@ def _leaked_packets(plan: Plan, captures: Iterable[Capture]) -> Iterator[Finding
     """Report traffic other than probes that has a pod IP in its outer header."""
     leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
     for capture in captures:
-        region = plan.region(capture.region)
-        exempt = region.pod_cidrs + region.node_cidrs if plan.cni_settings.cross_subnet else ()
+        adjacent = (each for each in plan.regions if plan.may_omit_tunnel(capture.region, each.name))
+        exempt = [cidr for each in adjacent for cidr in (*each.pod_cidrs, *each.node_cidrs)]
         for packet in capture.packets:
             if packet.marked:
                 continue

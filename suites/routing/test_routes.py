@@ -447,10 +447,10 @@ class _Fib:
         return {(link.region, link.node, link.name): link.kind for link in self.forwarding.links}
 
     def devices_outside_tunnel(
-        self, nodes: Sequence[NodeKey], route: FibRoute
+        self, nodes: Sequence[NodeKey], route: FibRoute, remote: str
     ) -> list[tuple[NodeKey, str, str | None]]:
         """Return (node, device, type or None if unknown) for each output device that is not the planned tunnel."""
-        if self.plan.encapsulation is Encapsulation.NONE:
+        if self.plan.encapsulation is Encapsulation.NONE or self.plan.may_omit_tunnel(nodes[0][0], remote):
             return []
         planned = self.plan.encapsulation.value, self.plan.cni_settings.encryption.value
         outside = []
@@ -468,7 +468,8 @@ class _Fib:
         hops = filter(None, self.next_hops(node, route))
         if foreign := [hop for hop in hops if hop not in self.hosts or self.hosts[hop].region != remote.name]:
             return f"next hop {format_list(foreign)}, outside {remote.name}"
-        if bypassing := [device for _, device, kind in self.devices_outside_tunnel([node], route) if kind is not None]:
+        outside = self.devices_outside_tunnel([node], route, remote.name)
+        if bypassing := [device for _, device, kind in outside if kind is not None]:
             return f"output device {format_list(bypassing)} (not the {self.plan.encapsulation.value} tunnel)"
         return None
 
@@ -751,7 +752,7 @@ class _BlockRoutes:
 
     def check_devices(self, fib: _Fib, nodes: Sequence[NodeKey], block: RemoteBlock, route: FibRoute) -> bool:
         """Record the output devices that are not the tunnel, and return whether all nodes bypass it."""
-        outside = fib.devices_outside_tunnel(nodes, route)
+        outside = fib.devices_outside_tunnel(nodes, route, block.region)
         for node, device, kind in outside:
             if kind is None:
                 self.unknown.append((node, (block, _Problem(f"device {device} is not in the device list"))))

@@ -6,15 +6,24 @@ from ipaddress import IPv4Network
 import pytest
 import yaml
 
+from meshproof.model import facts
+from meshproof.model.fleet import Fleet
 from meshproof.provision.errors import ProvisionError
+from meshproof.suites.mtu.test_encapsulation import check_encapsulated
+from tests.cases.bug_reports.test_bug_reports import recorded
 from tests.cases.harness import ROOT, judge, plan_of, read_case
+from tests.topologies import vary
 from tests.unit.analysis.world import healthy_world, where
 
 SUBNET = IPv4Network("10.0.0.0/8")
 WORLD = healthy_world()
-PLAN = replace(
-    WORLD.plan, regions=tuple(replace(each, networks=(), node_cidrs=(SUBNET,)) for each in WORLD.plan.regions)
-)
+
+
+def in_one_subnet(plan):
+    return replace(plan, regions=tuple(replace(each, networks=(), node_cidrs=(SUBNET,)) for each in plan.regions))
+
+
+PLAN = in_one_subnet(WORLD.plan)
 
 
 def environment(**sections):
@@ -61,3 +70,41 @@ def test_the_asn_tells_a_router_from_a_stale_peer(change, outcome):
     peering = next(each for each in WORLD.configuration.peerings if each.peer_ip)
     world = WORLD.add("configuration", "peerings", replace(peering, name="further", peer_ip=SUBNET[1], **change))
     assert judge("NET-ROUTE-007", PLAN, world, without=["tunnel-map"])[0] == outcome
+
+
+WITHOUT_TUNNEL = pytest.mark.parametrize(
+    ("shared", "cross_subnet", "outcome"), [(True, True, "met"), (True, False, "violated"), (False, True, "violated")]
+)
+
+
+@WITHOUT_TUNNEL
+def test_routes_without_a_tunnel(shared, cross_subnet, outcome):
+    plan = vary(PLAN if shared else WORLD.plan, cross_subnet=cross_subnet)
+    world = WORLD.edit("forwarding", "links", lambda link: replace(link, kind="veth"))
+    assert judge("NET-ROUTE-008", plan, world, without=["tunnel-map", "native-routing"])[0] == outcome
+
+
+@WITHOUT_TUNNEL
+def test_packets_without_a_tunnel(shared, cross_subnet, outcome):
+    folder = ROOT / "tests/recordings/aws-calico"
+    plan = vary(recorded(Fleet, folder / "fleet.json").plan, cross_subnet=cross_subnet)
+    inventory = recorded(facts.Inventory, folder / "facts/inventory.json.gz")
+    observed = recorded(facts.EncapsulationFacts, folder / "facts/encapsulation.json.gz")
+
+    def plain(packet):
+        source, destination = packet.inner_source, packet.inner_destination
+        return replace(
+            packet, outer_source=source, outer_destination=destination, inner_source=None, inner_destination=None
+        )
+
+    captures = tuple(
+        replace(each, packets=tuple(plain(packet) for packet in each.packets if packet.inner_destination))
+        for each in observed.captures
+    )
+    verdict = check_encapsulated(
+        in_one_subnet(plan) if shared else plan,
+        inventory,
+        facts.Addressing((), ()),
+        replace(observed, captures=captures),
+    )
+    assert verdict.outcome.value == outcome, verdict
