@@ -88,7 +88,8 @@ def corefile(case, _):
     )
 
 
-def fake_mesh(case, cluster_type=FakeCluster):
+def fake_mesh(case):
+    cluster_type = DraftCluster if case.get("kind") == "draft" else FakeCluster
     plan = plan_of(yaml.safe_dump(case["environment"]))
     return mesh_of(plan, [cluster_type(case, plan, index, CA) for index in range(len(plan.regions))])
 
@@ -194,7 +195,7 @@ def dns_answers(plan, clusters, by_region):
 
 def draft(case, subject):
     """Run `meshproof init`, and judge with the file that it wrote. The subject `init` is its exit code."""
-    _, _, clusters = fake_mesh(case, DraftCluster)
+    _, _, clusters = fake_mesh(case)
     contexts = {each.region: each for each in clusters}
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
