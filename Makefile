@@ -41,9 +41,9 @@ demo: ## Write the reports for a recording of a broken mesh; needs neither Linux
 
 verify: ## Verify ENV and write reports; fails unless the gate passes (docs/reference/gate.md)
 	@.ci/setup.sh $(if $(IS_LAB),,--no-lab)
-	@$(if $(IS_LAB),$(AS_ROOT)) $(PYTEST) suites/ -n auto --env '$(ENV)' $(ARGS)
+	@$(if $(IS_LAB),$(AS_ROOT)) $(PYTEST) suites/ -n auto --env '$(ENV)' $(if $(IS_LAB),--gate all) $(ARGS)
 
-verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD requirements count too
+verify-all: ## Verify a lab of every profile in turn, with every outage
 	@.ci/setup.sh
 	@for profile in aws-calico azure-cilium kubeadm kubeadm-operator; do \
 		$(AS_ROOT) $(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all --accept-quorum-loss all $(ARGS) || exit; \

@@ -223,7 +223,7 @@ class TrialLab:
         Raises:
             FaultError: the run timed out or produced no usable report, or the lab stopped.
         """
-        arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", *NO_EXTRA_REPORTS]
+        arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", "--gate=all", *NO_EXTRA_REPORTS]
         arguments += ["--port-scan", "sample"]  # a fault that needs the full scan has that among its options
         arguments += ["--env", str(self.control.folder.environment), "--reports", str(self._reports), *selection]
         output, latest = self._reports / "output.txt", self._reports / "latest"

@@ -3,7 +3,10 @@
 from collections.abc import Iterable
 
 from meshproof.model.facts import Federation, RemoteCluster
+from meshproof.model.facts.findings import remote_ref
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import PathRef, RegionRef
+from meshproof.model.verdict import Finding
 
 NEEDS_CONTROLLER = "needs the federated services controller: no cluster populates the backends of the test Service"
 
@@ -52,6 +55,19 @@ def disconnection_cause(message: str) -> str | None:
 
 
 CANNOT_RECONNECT = "reported as connected, but a new connection fails"
+
+
+def slow_reconnect_gaps(plan: Plan, federation: Federation) -> list[Finding]:
+    """Return a gap for each timeout that the handshakes and the established connection contradict."""
+    return [
+        Finding(
+            PathRef(RegionRef(link.region), remote_ref(plan, link.remote)),
+            "a new connection",
+            f"the handshakes succeeded, but the first read timed out; {link.node or 'the node'} may be busy",
+        )
+        for link in federation.remotes
+        if link.reconnect_was_slow
+    ]
 
 
 def describe_health_age(federation: Federation) -> str:

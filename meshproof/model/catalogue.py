@@ -49,6 +49,14 @@ class Level(str, Enum):
     SHOULD = "should"
 
 
+class Ground(str, Enum):
+    """Why the violation of a MUST fails the gate (docs/reference/gate.md)."""
+
+    MEASURED = "measured"
+    DECLARED = "declared"
+    PROVEN = "proven"
+
+
 class CatalogueError(SuiteError):
     """The catalogue is invalid, or has no requirement with the requested id."""
 
@@ -88,6 +96,9 @@ class Requirement:
     remedy: str
     cni_remedy: Mapping[str, str] = field(default_factory=dict)
     level: Level = Level.MUST
+    ground: Ground | None = None
+    overruled_by: tuple[str, ...] = ()
+    risk: str = ""
     cni: tuple[str, ...] = ()
     cloud: str = ""
     needs: frozenset[Capability] = frozenset()
@@ -312,7 +323,7 @@ def _link(
     for item in requirements:
         with _error_context(f"{folders[item.suite] / 'requirements.yaml'}: {item.id}"):
             _names(list(item.symptom_of), expansion)
-            _names(list(item.depends_on), ids)
+            _names([*item.depends_on, *item.overruled_by], ids)
             direct = expand(item.explains) | symptoms(item.id)
             yield replace(item, higher_layer_effects=expand(item.causes), direct_effects=direct)
 
@@ -391,14 +402,15 @@ _METHOD: _Parsers = {each.name: _text for each in fields(Method)}
 _ENTRY: _Parsers = {
     "severity": partial(enum_member, Severity),
     "level": partial(enum_member, Level),
+    "ground": partial(enum_member, Ground),
     "layer": partial(enum_member, Layer),
     "cni": partial(_names, known=set(map(_cni_name, Cni))),
     "cni_remedy": lambda data: _fields(data, dict.fromkeys(map(_cni_name, Cni), _text), ()),
     "cloud": partial(_name, known=("aws", "azure")),
     "needs": lambda names: frozenset(enum_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
-    **dict.fromkeys(("title", "remedy"), _text),
+    **dict.fromkeys(("title", "remedy", "risk"), _text),
     **dict.fromkeys(("two_regions", "affects_service", "per_path"), partial(_typed, bool)),
-    **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on"), _names),
+    **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on", "overruled_by"), _names),
 }
 _REQUIRED = ("title", "severity", "layer", "method", "remedy")

@@ -51,9 +51,7 @@ OPTIONS = {
         "Check only what failed in the folder RUN, or in the environment's last run.", Takes.OPTIONAL_VALUE, "RUN"
     ),
     "--brief": Option("Hide pytest's own output, unless -v is given.", Takes.NOTHING),
-    "--gate": Option(
-        "With all, SHOULD requirements decide the exit code too.", choices=("must", "all"), default="must"
-    ),
+    "--gate": Option("With all, advisories decide the exit code too.", choices=("must", "all"), default="must"),
     "--reports": Option("Where to write reports.", Takes.DIRECTORY, "DIR"),
     "--keep": Option("Leave the probe pods and the environment running.", Takes.NOTHING),
     "--allow-disruption": Option(

@@ -75,6 +75,7 @@ class Finding:
         setting: the known cause. It replaces `cause` and the remedy, and no other violation explains the finding.
         effects: the only requirements that it can explain, if the facts rule out the catalogue's other links.
         symptom_of: a requirement. Only its violation, or one that can cause that, explains the finding.
+        advisory: it shows only the `risk` of its requirement, and so does not fail the default gate.
     """
 
     subject: str
@@ -86,6 +87,7 @@ class Finding:
     setting: Setting | None = None
     effects: tuple[str, ...] | None = None
     symptom_of: str = ""
+    advisory: bool = False
 
     def __post_init__(self) -> None:
         if self.setting:

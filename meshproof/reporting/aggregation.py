@@ -49,6 +49,7 @@ class CheckResult:
         ended: False if it did not start, or its worker was lost.
         prerequisites: as in `Verdict`.
         violations: all findings of a violated verdict that are not gaps.
+        has_gaps: a violated verdict also lacks facts.
     """
 
     nodeid: str
@@ -77,6 +78,12 @@ class CheckResult:
     ended: bool = True
     prerequisites: int = 1
     violations: tuple[LocatedFinding, ...] = ()
+    has_gaps: bool = False
+
+    @property
+    def advisory(self) -> bool:
+        """Whether it has violations, and all of them are advisories."""
+        return bool(self.violations) and all(each.finding.advisory for each in self.violations)
 
 
 @dataclass(frozen=True)
@@ -99,12 +106,14 @@ class RequirementResult:
     @property
     def deciding_check(self) -> CheckResult | None:
         """The check that decided the verdict."""
-        return next((check for check in self.checks if check.verdict is self.verdict), None)
+        candidates = (check for check in self.checks if check.verdict is self.verdict)
+        return min(candidates, key=lambda check: check.advisory, default=None)
 
     @property
     def expected(self) -> str:
         """The required state that corresponds to `reason`; the title if no check stated one."""
-        stated = [check.expected for check in self.checks if check.verdict is self.verdict]
+        checks = sorted(self.checks, key=lambda check: check.advisory)
+        stated = [check.expected for check in checks if check.verdict is self.verdict]
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
         return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
 
@@ -246,7 +255,7 @@ def _row(
     verdict = worst_outcome(check.verdict for check in deciding)
     if verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) and partial:
         return RequirementResult(requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks)
-    deciding = [check for check in deciding if check.verdict is verdict]
+    deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.advisory)
     if verdict is Outcome.NOT_TESTED:  # name the most prerequisites, whatever the order in which the checks ran
         deciding.sort(key=lambda check: (check.opt_in, -check.prerequisites, check.reason))
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))

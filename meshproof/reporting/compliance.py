@@ -42,7 +42,7 @@ from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import confirm_command, show_setting_command
-from meshproof.reporting.gate import Gate
+from meshproof.reporting.gate import Gate, describe_risk, is_advisory
 from meshproof.reporting.loader import read_optional
 from meshproof.reporting.model import (
     AreaTotals,
@@ -176,8 +176,8 @@ def _data(report: Report) -> dict[str, Any]:
         "counts": gate.results.counts,
         "areas": _areas(gate.results.rows),
         "requirements": [_row(row, report, plan) for row in gate.results.rows],
-        "root_cause": _cause_data(gate.results.root_cause, report) if gate.results.root_cause else None,
-        "other_causes": [_cause_data(cause, report) for cause in gate.results.other_causes],
+        "root_cause": _cause_data(gate.causes[0], report) if gate.causes else None,
+        "other_causes": [_cause_data(cause, report) for cause in gate.causes[1:]],
         "contradictions": contradictions_of(run, fleet) if fleet and gate.results.root_cause else (),
         "outages": outages_data(fleet.plan, run) if fleet else [],
         "survival": survival_data(fleet.plan, run) if fleet else [],
@@ -229,6 +229,8 @@ def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord])
         area=requirement.area,
         severity=requirement.severity,
         level=requirement.level,
+        advisory=is_advisory(row, report.gate.results),
+        risk=describe_risk(row, report.gate.results),
         in_scope=report.gate.in_scope(row),
         verdict=row.verdict,
         expected=row.expected,

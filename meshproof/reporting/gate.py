@@ -3,8 +3,9 @@
 from dataclasses import asdict, dataclass, replace
 from datetime import date
 
-from meshproof.model.catalogue import ALL, Level, Requirement
-from meshproof.model.formatting import pluralize
+from meshproof.analysis.diagnosis.root_cause import RootCause
+from meshproof.model.catalogue import ALL, Level
+from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import GateScope, Waiver
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.aggregation import RequirementResult, RunResults
@@ -24,12 +25,45 @@ WAIVER_LINE = "{status}: {requirement} for {object}, until {expiry}, by {owner}:
 EXCLUSIONS_LINE = "scope.exclude no longer needs {}; until you remove that, an inconclusive verdict passes the gate"
 
 
+def is_advisory(row: RequirementResult, results: RunResults) -> bool:
+    """Return whether a requirement is violated without a ground to fail the default gate."""
+    if row.verdict is not Outcome.VIOLATED:
+        return False
+    only_risks = row.deciding_check is not None and row.deciding_check.advisory
+    return row.requirement.level is Level.SHOULD or only_risks or bool(_overruling(row, results))
+
+
+def describe_risk(row: RequirementResult, results: RunResults) -> str:
+    """Return the harm that an advisory risks, and the measurements that overrule it; "" for any other result."""
+    if not is_advisory(row, results):
+        return ""
+    met = _overruling(row, results)
+    return row.requirement.risk + (f" The traffic works now ({format_list(met)})." if met else "")
+
+
+def _overruling(row: RequirementResult, results: RunResults) -> list[str]:
+    """Return the applicable ids of `overruled_by`, if all are met. What was not measured overrules nothing."""
+    verdicts = {each.requirement.id: each.verdict for each in results.rows}
+    applicable = [each for each in row.requirement.overruled_by if verdicts.get(each) is not Outcome.NOT_APPLICABLE]
+    return applicable if all(verdicts.get(each) is Outcome.MET for each in applicable) else []
+
+
+def _has_gaps(row: RequirementResult) -> bool:
+    """Return whether a violated requirement would be undecided without its violations."""
+    return any(
+        check.verdict is Outcome.INCONCLUSIVE
+        or (check.verdict is Outcome.NOT_TESTED and not check.opt_in)
+        or (check.advisory and check.has_gaps)
+        for check in row.checks
+    )
+
+
 @dataclass(frozen=True)
 class Gate:
     """The decision about one run.
 
     Attributes:
-        level: "must", or "all" to gate on SHOULD requirements too.
+        level: "must", or "all" to gate on advisories and SHOULD requirements too.
         today: the day (UTC) against which waivers expire.
         requested: the ids and areas given by ``--requirement``; they replace the scope.
         filters: the arguments that limit the run to some of the checks or findings.
@@ -61,11 +95,23 @@ class Gate:
 
     def blocks(self, row: RequirementResult) -> bool:
         """Return whether this requirement fails the gate. A violation does so outside the scope too."""
-        unverified = row.verdict in (Outcome.INCONCLUSIVE, *_UNTESTED) and self.in_scope(row)
-        return self._gates(row.requirement) and (unverified or row.verdict is Outcome.VIOLATED)
+        must_be_decided = self.level == "all" or row.requirement.level is Level.MUST
+        return self._is_failure(row) or (must_be_decided and self._is_undecided(row) and self.in_scope(row))
 
-    def _gates(self, requirement: Requirement) -> bool:
-        return self.level == "all" or requirement.level is Level.MUST
+    def _is_failure(self, row: RequirementResult) -> bool:
+        return row.verdict is Outcome.VIOLATED and (self.level == "all" or not is_advisory(row, self.results))
+
+    def _is_undecided(self, row: RequirementResult) -> bool:
+        if row.verdict is Outcome.VIOLATED:  # an advisory must not hide that the rest is unknown
+            return _has_gaps(row) and not _overruling(row, self.results)
+        return row.verdict in (Outcome.INCONCLUSIVE, *_UNTESTED)
+
+    @property
+    def causes(self) -> tuple[RootCause, ...]:
+        """The root causes, starting with those that fail the gate or explain a violation that does."""
+        failures = {row.requirement.id for row in self.results.rows if self._is_failure(row)}
+        causes = (each for each in (self.results.root_cause, *self.results.other_causes) if each)
+        return tuple(sorted(causes, key=lambda each: failures.isdisjoint((each.requirement, *each.explains))))
 
     @property
     def blocking(self) -> tuple[RequirementResult, ...]:
@@ -118,7 +164,7 @@ class Gate:
     @property
     def exit_code(self) -> int:
         """EXIT_MET, EXIT_VIOLATED or EXIT_UNDECIDED."""
-        if self.expired or any(row.verdict is Outcome.VIOLATED for row in self.blocking):
+        if self.expired or any(map(self._is_failure, self.results.rows)):
             return EXIT_VIOLATED
         return EXIT_UNDECIDED if self.blocking or not self.verified else EXIT_MET
 

@@ -21,6 +21,9 @@ def _summary(requirement: Requirement) -> str:
         {
             "Area": requirement.area_name,
             "Level": requirement.level.name,
+            "Ground": requirement.ground.value if requirement.ground else "",
+            "Only an advisory if these are met": ", ".join(f"`{each}`" for each in requirement.overruled_by),
+            "Risk of an advisory": requirement.risk,
             "Severity": requirement.severity.value,
             "CNI": ", ".join(requirement.cni),
             "Cloud": requirement.cloud,

@@ -134,6 +134,8 @@ class RequirementEntry(_Model):
     area: str
     severity: Severity
     level: Level
+    advisory: bool = Field(default=False, description="Violated, but that fails the gate only with `--gate all`.")
+    risk: str = Field(default="", description="The harm that an advisory risks.")
     in_scope: bool
     verdict: Outcome
     expected: str = Field(description="The required state, with the plan's values; the title if no check ran.")
@@ -316,7 +318,7 @@ class Compliance(_Model):
 
     @property
     def cause_label(self) -> str:
-        """The heading of `root_cause`. A run that passed has no failure to explain, only a violated SHOULD."""
+        """The heading of `root_cause`. A run that passed has no failure to explain, only advisories."""
         return "Advisory" if self.passed else "Root cause"
 
     @property
@@ -356,7 +358,8 @@ class Compliance(_Model):
         totals = {area: count_verdicts(row.verdict for row in self.in_area(area)) for area in areas}
         if {area.id: area.counts for area in self.areas} != totals:
             raise ValueError("areas do not match the verdicts of the requirements")
-        violated = any(row.verdict is Outcome.VIOLATED and row.level is Level.MUST for row in self.requirements)
+        binding = (row for row in self.requirements if row.level is Level.MUST and not row.advisory)
+        violated = any(row.verdict is Outcome.VIOLATED for row in binding)
         failed = self.gate.result in ("FAILED", "INTERRUPTED")
         if failed != bool(self.run.exit) or ((violated or self.gate.blocking) and not failed):
             raise ValueError("run.exit, gate.result and the verdicts contradict each other")

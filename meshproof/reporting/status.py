@@ -65,6 +65,7 @@ def requirement_details(row: RequirementEntry) -> list[tuple[str, str]]:
     details = (
         ("Expected", row.expected),
         ("Observed", row.reason),
+        ("Risk", row.risk),
         ("Likely cause", row.cause),
         ("Follows from", ", ".join(row.follows_from)),
         *(("Confirm", f"`{line}`") for line in row.confirm.splitlines()),

@@ -149,7 +149,9 @@ def _cause_fields(compliance: Compliance, label: str, cause: RootCauseEntry) -> 
     tolerated = "" if row.id in compliance.gate.blocking else " (does not fail the gate)"
     yield _Field(label, [cause.observed], 3, 0, "yellow" if compliance.passed else "red")
     yield _Field("  violates", [f"{row.id}{tolerated}, layer {cause.layer.label}"])
-    yield _Field(f"  {cause.text_label}", [cause.text] if cause.text != cause.observed else [], None, 1)
+    yield _Field("  risk", [row.risk], None, 1)
+    if cause.text != cause.observed and (cause.setting or effects or not row.risk):  # a guess presumes a failure
+        yield _Field(f"  {cause.text_label}", [cause.text], None, 1)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     confirm = cause.confirm or row.confirm
     command = confirm or ("" if compliance.passed else row.repeat)

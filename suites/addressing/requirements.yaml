@@ -6,7 +6,10 @@ depends_on: [NET-UNDR-006]
 requirements:
   NET-ADDR-001:
     title: The VPC CIDRs that the regions use do not overlap.
-    severity: blocker
+    severity: critical
+    ground: proven
+    overruled_by: [NET-POD-002]
+    risk: A new node in the common range can be unreachable from the other region.
     confirm: vpcs
     needs: [cloud-network]
     method:
@@ -23,7 +26,8 @@ requirements:
 
   NET-ADDR-002:
     title: Each region's VPC has a subnet in every planned node CIDR, and all its subnets lie inside its CIDRs.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: subnets
     needs: [cloud-network]
     method:
@@ -43,7 +47,8 @@ requirements:
 
   NET-ADDR-005:
     title: No node, pod or service CIDR overlaps another, except shared node subnets and unrouted service CIDRs.
-    severity: blocker
+    severity: critical
+    ground: proven
     confirm: ip-pools
     method:
       observation: >-
@@ -64,7 +69,8 @@ requirements:
 
   NET-ADDR-006:
     title: Every IPAM block, and every pod address outside the host network, lies in its own cluster's pod CIDR.
-    severity: blocker
+    severity: normal
+    ground: declared
     confirm: ipam-blocks
     method:
       observation: >-
@@ -82,7 +88,8 @@ requirements:
 
   NET-ADDR-007:
     title: Every ClusterIP lies in its cluster's service CIDR, and kube-dns has the planned address.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: services
     method:
       observation: Lists the Services of every cluster. Services without a ClusterIP are ignored.
@@ -99,7 +106,8 @@ requirements:
 
   NET-ADDR-008:
     title: Every node's InternalIP lies in the node subnet of its region.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: nodes
     method:
       observation: Lists the nodes of every cluster and reads their InternalIP addresses.
@@ -114,7 +122,8 @@ requirements:
 
   NET-ADDR-010:
     title: No IPAM block has more than one owner across all clusters.
-    severity: blocker
+    severity: critical
+    ground: proven
     confirm: ipam-blocks
     method:
       observation: >-
@@ -132,8 +141,9 @@ requirements:
 
   NET-ADDR-012:
     title: Node names are unique across all clusters.
-    severity: normal
+    severity: minor
     level: should
+    risk: Components that identify a node by its name can confuse the two nodes.
     confirm: nodes
     method:
       observation: Lists the nodes of every cluster and compares their names.
@@ -148,7 +158,8 @@ requirements:
 
   NET-ADDR-013:
     title: Apart from excluded nodes, every region has a planned number of nodes and all of them are Ready.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: nodes
     method:
       observation: >-

@@ -6,7 +6,10 @@ depends_on: [NET-UNDR-006, MESH-CP-002]
 requirements:
   MESH-CP-001:
     title: The CNI components are healthy in every cluster.
-    severity: critical
+    severity: normal
+    ground: measured
+    overruled_by: [NET-POD-002, NET-POD-006]
+    risk: Later changes to nodes, pods or policies may not take effect.
     confirm: cni-pods
     cni: [calico, cilium]
     method:
@@ -29,7 +32,8 @@ requirements:
 
   MESH-CP-002:
     title: Every cluster is connected to the datastore of every other cluster.
-    severity: blocker
+    severity: critical
+    ground: measured
     confirm: kvstore
     needs: [federation]
     method:
@@ -50,7 +54,9 @@ requirements:
 
   MESH-CP-003:
     title: Every cluster's datastore holds its own state, and that of other clusters only as cached copies.
-    severity: critical
+    severity: minor
+    level: should
+    risk: Agents can act on stale or foreign entries.
     needs: [federation]
     method:
       observation: >-
@@ -69,6 +75,7 @@ requirements:
   MESH-CP-004:
     title: Remote clusters have read-only access to every datastore.
     severity: critical
+    ground: measured
     needs: [federation]
     method:
       observation: >-
@@ -90,6 +97,7 @@ requirements:
   MESH-CP-005:
     title: Every datastore rejects plaintext, anonymous clients and certificates from an untrusted CA.
     severity: critical
+    ground: measured
     needs: [federation]
     method:
       observation: >-
@@ -112,6 +120,7 @@ requirements:
   MESH-CP-006:
     title: Every datastore's server certificate is trusted and valid for the name that remote clusters use.
     severity: critical
+    ground: measured
     confirm: kvstore
     needs: [federation]
     method:
@@ -134,7 +143,8 @@ requirements:
 
   MESH-CP-008:
     title: Every cluster has an endpoint and credentials for each other cluster, and for no unplanned one.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: remote-clusters
     needs: [federation]
     method:
@@ -161,6 +171,7 @@ requirements:
   MESH-CP-010:
     title: While one cluster's mesh control plane is down, running pods of all clusters still reach each other.
     severity: critical
+    ground: measured
     cni: [calico, cilium]
     needs: [control-plane, disruption]
     method:
@@ -179,7 +190,8 @@ requirements:
 
   MESH-CP-011:
     title: After a mesh control plane recovers, changes made during its outage propagate within the convergence budget.
-    severity: critical
+    severity: normal
+    ground: measured
     cni: [calico, cilium]
     needs: [control-plane, disruption]
     method:
@@ -200,6 +212,7 @@ requirements:
   MESH-CP-012:
     title: Every node can connect to the datastore of every other cluster at its configured addresses.
     severity: critical
+    ground: measured
     confirm: kvstore
     needs: [federation]
     method:
@@ -219,7 +232,9 @@ requirements:
 
   MESH-CP-013:
     title: The Cluster Mesh kvstore does not use the ports of Kubernetes' etcd on any etcd node.
-    severity: critical
+    severity: minor
+    level: should
+    risk: After a restart, the kvstore and Kubernetes' etcd can compete for one port.
     cni: [cilium]
     method:
       observation: >-
@@ -236,7 +251,9 @@ requirements:
 
   MESH-CP-014:
     title: All nodes use the same datapath settings, and CNI versions differ by at most one minor version.
-    severity: normal
+    severity: minor
+    level: should
+    risk: Nodes can handle the same traffic differently, or fail to interoperate after an upgrade.
     confirm: interfaces
     cni: [calico, cilium]
     method:
@@ -257,7 +274,10 @@ requirements:
 
   MESH-CP-015:
     title: All cilium-health probes succeed, or all of Calico's BGP sessions are declared and established.
-    severity: critical
+    severity: normal
+    ground: measured
+    overruled_by: [NET-POD-002, NET-POD-006]
+    risk: The CNI's own health status cannot be relied on to show a failure.
     confirm: cni-health
     cni: [calico, cilium]
     method:
@@ -285,7 +305,9 @@ requirements:
 
   MESH-CP-017:
     title: No node has pods, interfaces or settings of another known CNI plugin.
-    severity: critical
+    severity: minor
+    level: should
+    risk: A new pod can get its address from the other plugin, outside the mesh.
     confirm: interfaces
     method:
       observation: >-
@@ -305,6 +327,7 @@ requirements:
   MESH-CP-018:
     title: Global Services balance across the connected clusters, and none is in a database namespace.
     severity: normal
+    ground: measured
     needs: [federation]
     method:
       observation: >-
@@ -333,7 +356,9 @@ requirements:
 
   MESH-CP-019:
     title: All k3s servers are voting etcd members, and quorum survives the loss of one.
-    severity: critical
+    severity: minor
+    level: should
+    risk: The loss of one server can stop that cluster's Kubernetes API.
     confirm: nodes
     cni: [cilium]
     method:

@@ -11,6 +11,7 @@ from meshproof.analysis.cni_state import (
     NEEDS_CONTROLLER,
     disconnection_cause,
     ready_remotes,
+    slow_reconnect_gaps,
     supports_global_services,
 )
 from meshproof.analysis.routing.convergence import check_convergence
@@ -67,6 +68,7 @@ def test_all_clusters_are_connected(plan: Plan, federation: Federation) -> Verdi
         measured=format_groups((link.region, link.remote) for link in federation.remotes if link.connected),
         violations=violations,
         gaps=gap_findings(federation.gaps, "remotes", "reconnects")
+        + slow_reconnect_gaps(plan, federation)
         + missing_region_gaps(plan, observed, "its remote cluster connections"),
     )
 
@@ -74,7 +76,7 @@ def test_all_clusters_are_connected(plan: Plan, federation: Federation) -> Verdi
 def _connection_failures(subject: str, links: Sequence[RemoteCluster]) -> Iterator[Finding]:
     """Report a cluster that has no connection to a remote one, has one that is down, or cannot open a new one."""
     down = [link for link in links if not link.connected]
-    refused = next((link.reconnect_error for link in links if link.reconnect_error), "")
+    refused = next((link.reconnect_error for link in links if link.reconnect_error and not link.reconnect_was_slow), "")
     if not links:
         yield Finding(subject, "a connection", "not configured")
     elif down:

@@ -6,7 +6,10 @@ depends_on: [NET-UNDR-006, NET-POD-002, NET-DNS-005]
 requirements:
   NET-DNS-001:
     title: Within the cluster domains, every cluster forwards the zones of the other regions and no wrong zone.
-    severity: blocker
+    severity: critical
+    ground: proven
+    overruled_by: [NET-DNS-006, NET-DNS-012, NET-POD-008]
+    risk: Other names can resolve wrongly, and so can all after DNS servers load a changed configuration.
     confirm: corefile
     needs: [shared-dns]
     method:
@@ -35,6 +38,9 @@ requirements:
   NET-DNS-002:
     title: No cluster forwards queries for existing names of its own zone, and clusters form no forwarding loop.
     severity: critical
+    ground: proven
+    overruled_by: [NET-DNS-006, NET-DNS-012]
+    risk: Other names can fail, and so can all after DNS servers load a changed configuration.
     confirm: corefile
     method:
       observation: >-
@@ -55,7 +61,8 @@ requirements:
 
   NET-DNS-004:
     title: The DNS configuration parses, and the DNS servers are Ready and log no CoreDNS configuration error.
-    severity: blocker
+    severity: critical
+    ground: proven
     confirm: dns-logs
     method:
       observation: >-
@@ -75,7 +82,8 @@ requirements:
 
   NET-DNS-005:
     title: Every upstream of a remote zone is a current DNS address of that cluster and responds.
-    severity: blocker
+    severity: normal
+    ground: measured
     confirm: corefile
     needs: [shared-dns]
     method:
@@ -102,6 +110,7 @@ requirements:
   NET-DNS-006:
     title: The names of all database pods and Services resolve to their current addresses in every cluster.
     severity: blocker
+    ground: measured
     needs: [database-pods]
     method:
       observation: >-
@@ -131,7 +140,8 @@ requirements:
 
   NET-DNS-007:
     title: Database pods have their planned FQDN, and resolve the names by which they join each other.
-    severity: critical
+    severity: blocker
+    ground: measured
     needs: [database-pods, secrets]
     method:
       observation: >-
@@ -156,6 +166,7 @@ requirements:
   NET-DNS-009:
     title: The names of database pods resolve before the pods are Ready.
     severity: critical
+    ground: proven
     confirm: database-services
     needs: [database-pods]
     method:
@@ -176,6 +187,7 @@ requirements:
   NET-DNS-010:
     title: A nonexistent remote name returns NXDOMAIN within the DNS latency budget.
     severity: normal
+    ground: measured
     confirm: dns-logs
     needs: [shared-dns]
     method:
@@ -196,7 +208,8 @@ requirements:
 
   NET-DNS-011:
     title: Cached records expire, and a recreated pod resolves in the other clusters, within the DNS change budget.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [database-pods, disruption]
     method:
       observation: >-
@@ -217,7 +230,8 @@ requirements:
 
   NET-DNS-012:
     title: Local names resolve on every node, every DNS pod learns a new one, and a declared external name resolves.
-    severity: critical
+    severity: normal
+    ground: measured
     confirm: dns-logs
     method:
       observation: >-
@@ -245,8 +259,9 @@ requirements:
   NET-DNS-013:
     title: Remote zones can be queried over TCP.
     severity: minor
-    confirm: dns-logs
     level: should
+    risk: A response that is too large for UDP cannot be retried.
+    confirm: dns-logs
     needs: [shared-dns]
     method:
       observation: >-
@@ -262,7 +277,9 @@ requirements:
 
   NET-DNS-014:
     title: DNS servers and upstreams are spread over several nodes, and resolution survives the loss of one server.
-    severity: critical
+    severity: normal
+    ground: measured
+    risk: The loss of one node interrupts name resolution.
     confirm: dns-pods
     needs: [shared-dns, disruption]
     method:
@@ -284,7 +301,8 @@ requirements:
 
   NET-DNS-015:
     title: While a remote cluster's DNS is down, local names still resolve within the DNS latency budget.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [disruption]
     method:
       observation: >-
@@ -303,7 +321,8 @@ requirements:
 
   NET-DNS-016:
     title: Forwarding survives a restart of the DNS servers, and neither k3s nor the add-on manager reverts it.
-    severity: normal
+    severity: critical
+    ground: proven
     confirm: corefile
     needs: [shared-dns, disruption]
     method:
@@ -324,8 +343,8 @@ requirements:
 
   NET-DNS-017:
     title: Cluster DNS does not respond to the internet at the public addresses of nodes and load balancers.
-    severity: normal
-    level: should
+    severity: critical
+    ground: measured
     needs: [outside]
     method:
       observation: >-

@@ -394,6 +394,7 @@ def _check_upstream_redundancy(plan: Plan, dns: Dns, region: str, owner: str, ru
         f"upstreams on at least {MIN_DNS_NODES} nodes of {owner} ({len(nodes)} available)",
         f"only {format_list(sorted(upstreams & nodes))}" if upstreams & nodes else "no upstream is a node address",
         "a single node failure stops resolution of the zone",
+        advisory=True,
     )
     return Findings(violations=[violation])
 
@@ -408,6 +409,7 @@ def _servers_on_too_few_nodes(plan: Plan, dns: Dns) -> Iterator[Finding]:
                 f"Ready DNS servers on at least {MIN_DNS_NODES} nodes",
                 f"Ready DNS servers only on {format_list(sorted(hosts))}" if hosts else "no Ready DNS server",
                 "a single node failure stops resolution until a DNS pod is rescheduled",
+                advisory=True,
             )
 
 

@@ -6,7 +6,8 @@ depends_on: [NET-UNDR-006, NET-POD-002]
 requirements:
   NET-FLOW-001:
     title: Every flow that is declared open connects from each of its regions, within its latency budget.
-    severity: critical
+    severity: blocker
+    ground: declared
     needs: [flows]
     method:
       observation: >-
@@ -30,6 +31,7 @@ requirements:
   NET-FLOW-002:
     title: Every flow that is declared closed is blocked from each of its regions.
     severity: critical
+    ground: declared
     needs: [flows]
     method:
       observation: >-

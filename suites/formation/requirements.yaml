@@ -6,7 +6,8 @@ depends_on: [NET-UNDR-006]
 requirements:
   DB-FORM-001:
     title: Every region has exactly the planned number of live database nodes.
-    severity: blocker
+    severity: critical
+    ground: declared
     confirm: database-pods
     needs: [database]
     method:
@@ -30,6 +31,7 @@ requirements:
   DB-FORM-002:
     title: Clients in every region reach the same database cluster.
     severity: blocker
+    ground: measured
     needs: [database]
     method:
       observation: >-
@@ -50,7 +52,8 @@ requirements:
 
   DB-FORM-003:
     title: Every live database node's locality names its region, and the database has exactly the planned regions.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: database-spec
     needs: [database]
     method:
@@ -73,7 +76,8 @@ requirements:
 
   DB-FORM-004:
     title: Every region has the planned number of database pods, which are Ready and pass their health checks.
-    severity: critical
+    severity: normal
+    ground: measured
     confirm: database-pods
     needs: [database-workload]
     method:
@@ -104,6 +108,8 @@ requirements:
   DB-FORM-007:
     title: Every join list leads to database nodes only, and to at least two of each region, or its only one.
     severity: critical
+    ground: proven
+    risk: A new pod cannot join while the few nodes in its list are down.
     confirm: database-spec
     needs: [database-workload]
     method:
@@ -132,6 +138,7 @@ requirements:
   DB-FORM-008:
     title: Every live database node advertises a pod name that is valid in all regions, and the RPC port.
     severity: critical
+    ground: proven
     confirm: database-spec
     needs: [database]
     method:
@@ -151,7 +158,9 @@ requirements:
 
   DB-FORM-009:
     title: All live database nodes run the same version, from the same pinned image.
-    severity: critical
+    severity: minor
+    level: should
+    risk: A replaced pod can run another version, or fail to pull its image.
     confirm: database-spec
     needs: [database]
     method:
@@ -174,6 +183,7 @@ requirements:
   DB-FORM-010:
     title: Every live database node has a healthy connection to every other, or to the primary if there is one.
     severity: blocker
+    ground: measured
     needs: [database]
     method:
       observation: >-
@@ -193,6 +203,7 @@ requirements:
   DB-FORM-011:
     title: Clients in every region can read and write, and a committed row is immediately visible in the others.
     severity: blocker
+    ground: measured
     needs: [database]
     method:
       observation: >-
@@ -217,6 +228,7 @@ requirements:
   DB-FORM-013:
     title: In steady state no range is under-replicated or unavailable.
     severity: critical
+    ground: measured
     needs: [database-workload]
     method:
       observation: >-
@@ -235,6 +247,7 @@ requirements:
   DB-FORM-014:
     title: All data has replicas in three regions (all, if fewer) and can lose any one unless its survival goal is zone.
     severity: critical
+    ground: proven
     needs: [database]
     method:
       observation: >-
@@ -258,9 +271,10 @@ requirements:
 
   DB-FORM-015:
     title: No two database pods share a node.
-    severity: normal
-    confirm: database-pods
+    severity: minor
     level: should
+    risk: The loss of one node stops several database nodes.
+    confirm: database-pods
     needs: [database-workload]
     method:
       observation: Reads `spec.nodeName` of every database pod. Unscheduled pods are ignored.
@@ -272,7 +286,8 @@ requirements:
 
   DB-FORM-017:
     title: The nodes have allocatable CPU and memory for the requests of all planned database pods.
-    severity: critical
+    severity: normal
+    ground: proven
     confirm: node
     needs: [database-workload]
     method:
@@ -292,7 +307,8 @@ requirements:
 
   DB-FORM-018:
     title: SQL is reachable in every region, at the public Service or at the declared address.
-    severity: critical
+    severity: blocker
+    ground: measured
     confirm: database-services
     needs: [database]
     method:
@@ -313,7 +329,9 @@ requirements:
 
   DB-FORM-020:
     title: In every region, a PodDisruptionBudget allows at most one database pod to be evicted at a time.
-    severity: normal
+    severity: minor
+    level: should
+    risk: A drain can evict several database pods at once, or be unable to evict one.
     confirm: disruption-budgets
     needs: [database-workload]
     method:
@@ -332,6 +350,7 @@ requirements:
   DB-FORM-022:
     title: Mean clock offsets stay below 80 % of the database's maximum, or below the budget if it has none.
     severity: critical
+    ground: measured
     confirm: clock
     needs: [database]
     method:

@@ -408,7 +408,8 @@ def _check_join_list(
     elif missing:
         cause = "those names are misspelt" if entries.errors else "the list was not updated when regions were added"
         expected = f"{pluralize(JOINS_PER_REGION, 'node')} of each region in --join, or its only one"
-        yield Finding(subject, expected, f"{format_list(missing)} missing", cause)
+        spans_regions = len({member.region for member in entries.members}) > 1  # so it outlasts the loss of one
+        yield Finding(subject, expected, f"{format_list(missing)} missing", cause, advisory=spans_regions)
 
 
 @dataclass

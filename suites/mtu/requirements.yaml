@@ -6,7 +6,8 @@ depends_on: [NET-UNDR-006, NET-POD-002]
 requirements:
   NET-MTU-001:
     title: The pod MTU plus the overhead fits the declared and measured path MTUs, or unencapsulated TCP adapts to them.
-    severity: critical
+    severity: normal
+    ground: measured
     confirm: interfaces
     needs: [probe-traffic]
     method:
@@ -40,7 +41,8 @@ requirements:
     title: >-
       Packets of the pod MTU cross all regions and larger ones return an error, or unencapsulated TCP adapts to the
       path.
-    severity: critical
+    severity: normal
+    ground: measured
     confirm: path-mtu
     needs: [probe-traffic]
     method:
@@ -79,7 +81,8 @@ requirements:
 
   NET-MTU-003:
     title: A bulk transfer between any two regions finishes in both directions, with no stall over the budget.
-    severity: critical
+    severity: blocker
+    ground: measured
     confirm: path-mtu
     needs: [probe-traffic]
     method:
@@ -101,7 +104,8 @@ requirements:
 
   NET-MTU-004:
     title: Captured pod traffic is encapsulated as planned, with node addresses in the outer header.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: fib
     cni: [calico, cilium]
     needs: [node-probes, packet-capture]
@@ -133,7 +137,8 @@ requirements:
 
   NET-MTU-006:
     title: All clusters use the planned encapsulation, in the same mode, and not IP-in-IP on Azure.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: interfaces
     method:
       observation: >-
@@ -155,9 +160,10 @@ requirements:
 
   NET-MTU-008:
     title: Newly started pods have the same MTU in all clusters.
-    severity: normal
-    confirm: interfaces
+    severity: minor
     level: should
+    risk: Large UDP datagrams between the clusters can be fragmented or lost.
+    confirm: interfaces
     needs: [probe-traffic]
     method:
       observation: >-
@@ -173,6 +179,7 @@ requirements:
   NET-MTU-009:
     title: Tunnel packets from the external host reach no pod.
     severity: critical
+    ground: measured
     cni: [calico, cilium]
     needs: [node-probes, outside]
     method:
@@ -192,7 +199,8 @@ requirements:
 
   NET-MTU-010:
     title: A large row written in each region is read intact in another.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [database]
     method:
       observation: >-
@@ -210,6 +218,7 @@ requirements:
   NET-MTU-012:
     title: Probes between pods of different clusters leave their nodes encrypted as planned.
     severity: critical
+    ground: declared
     cni: [calico, cilium]
     needs: [encryption, node-probes, packet-capture]
     method:

@@ -6,7 +6,8 @@ depends_on: [NET-UNDR-006, NET-POD-002]
 requirements:
   NET-POL-001:
     title: Pods without a role reach each other between clusters on the probed TCP and UDP ports.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [policy, probe-traffic]
     method:
       observation: >-
@@ -25,7 +26,8 @@ requirements:
 
   NET-POL-002:
     title: Database pods and any StatefulSet's pod template have the role and region labels.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: database-pods
     needs: [database-pods]
     method:
@@ -45,7 +47,9 @@ requirements:
 
   NET-POL-003:
     title: No evaluated policy or rule has unsatisfiable selectors.
-    severity: critical
+    severity: minor
+    level: should
+    risk: The traffic that the rule was written for is neither allowed nor denied by it.
     confirm: policies
     needs: [policy]
     method:
@@ -66,7 +70,9 @@ requirements:
 
   NET-POL-004:
     title: Every evaluated policy and rule with satisfiable selectors matches an endpoint, network set or declared role.
-    severity: normal
+    severity: minor
+    level: should
+    risk: If the selector is misspelt, the rule does not apply to the pods that it was written for.
     confirm: policies
     needs: [policy]
     method:
@@ -90,6 +96,7 @@ requirements:
   NET-POL-005:
     title: Database pods reach each other, in and between regions, and their dependencies on the declared ports.
     severity: blocker
+    ground: measured
     confirm: policies
     needs: [policy]
     method:
@@ -113,6 +120,7 @@ requirements:
   NET-POL-007:
     title: Between database pods, ingress and egress policy each allow only the declared ports.
     severity: critical
+    ground: proven
     confirm: policies
     needs: [policy]
     method:
@@ -137,6 +145,7 @@ requirements:
   NET-POL-009:
     title: Database pods reach their cluster DNS over UDP and TCP.
     severity: blocker
+    ground: measured
     confirm: policies
     needs: [policy]
     method:
@@ -159,6 +168,7 @@ requirements:
   NET-POL-011:
     title: Ingress to database pods is limited to the declared roles and ports, and to the pod's own node.
     severity: critical
+    ground: proven
     confirm: policies
     needs: [policy]
     method:
@@ -185,7 +195,8 @@ requirements:
 
   NET-POL-012:
     title: Every declared client role reaches the database on its declared ports.
-    severity: critical
+    severity: blocker
+    ground: measured
     confirm: policies
     needs: [policy]
     method:
@@ -209,6 +220,7 @@ requirements:
   NET-POL-013:
     title: Egress from database pods is limited to the declared roles and ports, and to cluster DNS.
     severity: critical
+    ground: proven
     confirm: policies
     needs: [policy]
     method:
@@ -231,6 +243,7 @@ requirements:
   NET-POL-014:
     title: Every cluster has ingress and egress policy that selects its region's database labels.
     severity: critical
+    ground: proven
     confirm: policies
     needs: [policy]
     method:
@@ -252,6 +265,7 @@ requirements:
   NET-POL-015:
     title: Policy applies to new connections to a new pod, and follows changes of its labels.
     severity: normal
+    ground: measured
     needs: [policy]
     method:
       observation: >-
@@ -276,6 +290,7 @@ requirements:
   NET-POL-016:
     title: Each cluster's policy engine can identify the database pods of the other clusters.
     severity: critical
+    ground: proven
     confirm: identities
     cni: [calico, cilium]
     needs: [policy, cni-agents]
@@ -304,6 +319,7 @@ requirements:
   NET-POL-017:
     title: Connections that a temporary NetworkPolicy denies to test pods succeed once it is deleted.
     severity: normal
+    ground: measured
     needs: [policy, disruption]
     method:
       observation: >-
@@ -321,7 +337,9 @@ requirements:
 
   NET-POL-019:
     title: Peer selectors in the database's Cilium policies name known namespaces and, for remote pods, clusters.
-    severity: normal
+    severity: minor
+    level: should
+    risk: The rule can match other pods than those that it was written for.
     confirm: policies
     needs: [policy]
     cni: [cilium]
@@ -347,7 +365,8 @@ requirements:
 
   NET-POL-022:
     title: The API accepts each policy of a supported kind in a dry run, without dropping any field.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [policy, policy-updates]
     method:
       observation: >-

@@ -7,6 +7,7 @@ requirements:
   NET-POD-002:
     title: Probe pods on any two nodes of different clusters reach each other over ICMP, TCP and UDP.
     severity: blocker
+    ground: measured
     needs: [probe-traffic]
     method:
       observation: >-
@@ -35,7 +36,8 @@ requirements:
 
   NET-POD-004:
     title: Pod traffic between clusters keeps the pod IP as its source address (no SNAT).
-    severity: critical
+    severity: normal
+    ground: measured
     confirm: ip-pools
     needs: [probe-traffic]
     method:
@@ -60,6 +62,7 @@ requirements:
   NET-POD-006:
     title: Probe pods on different nodes of one cluster reach each other.
     severity: blocker
+    ground: measured
     method:
       observation: >-
         Every probe pod probes those on the other nodes of its cluster over ICMP, TCP and UDP. Above
@@ -81,7 +84,9 @@ requirements:
 
   NET-POD-007:
     title: Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay.
-    severity: normal
+    severity: minor
+    level: should
+    risk: The additional hop adds latency, and can fail.
     confirm: fib
     needs: [probe-traffic]
     method:
@@ -103,7 +108,8 @@ requirements:
 
   NET-POD-008:
     title: Every node learns a new Service, and kube-dns ClusterIPs respond from the cluster that the design intends.
-    severity: critical
+    severity: normal
+    ground: measured
     method:
       observation: >-
         One probe pod per region queries every `regions[].dns_address` over UDP and TCP, for a name that identifies the
@@ -130,7 +136,8 @@ requirements:
 
   NET-POD-009:
     title: Pods reach the egress target with SNAT, to an address that belongs to no other node.
-    severity: critical
+    severity: normal
+    ground: measured
     confirm: ip-pools
     needs: [egress-target]
     method:
@@ -154,7 +161,8 @@ requirements:
 
   NET-POD-010:
     title: A new pod is reachable from every other cluster within the pod_ready budget.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [probe-traffic]
     method:
       observation: >-
@@ -170,7 +178,8 @@ requirements:
 
   NET-POD-011:
     title: A deleted pod's IP stops responding and, if reassigned during the check, reaches the new pod.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [probe-traffic]
     method:
       observation: >-
@@ -191,7 +200,9 @@ requirements:
 
   NET-POD-012:
     title: Pod latency between regions exceeds node latency by at most the rtt_overhead budget.
-    severity: normal
+    severity: minor
+    level: should
+    risk: Every query across regions is slower than the underlay requires.
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
@@ -210,6 +221,7 @@ requirements:
     title: Pod throughput between regions is at least the planned fraction of node throughput.
     severity: minor
     level: should
+    risk: Replication and recovery are slower than the underlay requires.
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
@@ -228,7 +240,8 @@ requirements:
 
   NET-POD-015:
     title: No node, link, direction or ECMP path loses significantly more packets between pods than the loss budget.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [probe-traffic]
     method:
       observation: >-
@@ -264,6 +277,7 @@ requirements:
   NET-POD-017:
     title: Pod latency is within the rtt budget, and no node or link is significantly slower than its peers.
     severity: normal
+    ground: measured
     needs: [probe-traffic]
     method:
       observation: >-
@@ -283,8 +297,9 @@ requirements:
 
   NET-POD-018:
     title: The delay variation between pods is within the jitter budget.
-    severity: normal
+    severity: minor
     level: should
+    risk: The latency of queries across regions varies.
     needs: [probe-traffic]
     method:
       observation: Subtracts each node pair's minimum from the round-trip times of NET-POD-017 (RFC 5481, 4.2).
@@ -299,7 +314,8 @@ requirements:
 
   NET-POD-019:
     title: The pods of every node reach the throughput budget and the planned fraction of their peers' throughput.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [probe-traffic]
     method:
       observation: >-
@@ -319,7 +335,8 @@ requirements:
 
   NET-POD-020:
     title: Connections that are idle for the length of the run, or of the soak, still work afterwards.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [probe-traffic]
     method:
       observation: >-
@@ -338,7 +355,8 @@ requirements:
 
   NET-POD-021:
     title: Every node's conntrack timeout exceeds the keepalive interval, and its table is at most 80% full.
-    severity: critical
+    severity: normal
+    ground: proven
     needs: [node-probes]
     method:
       observation: >-
@@ -357,7 +375,8 @@ requirements:
 
   NET-POD-022:
     title: Every node exchanges full-size segments with the database's own ports, within the loss and RTT budgets.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [database-workload]
     method:
       observation: >-
@@ -389,6 +408,7 @@ requirements:
   NET-POD-023:
     title: The route that each node's kernel selects for a database pod and port is that of the pod's neighbours.
     severity: critical
+    ground: proven
     confirm: routing-rules
     needs: [node-probes, database-pods]
     method:

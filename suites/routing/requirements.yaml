@@ -6,7 +6,8 @@ depends_on: [NET-UNDR-006]
 requirements:
   NET-ROUTE-001:
     title: Every cluster has its planned ASN, or its planned and unique Cilium cluster name and id.
-    severity: blocker
+    severity: normal
+    ground: declared
     confirm: mesh-settings
     cni: [calico, cilium]
     method:
@@ -30,7 +31,9 @@ requirements:
 
   NET-ROUTE-002:
     title: Calico's node-to-node mesh is disabled in every cluster, and no mesh session remains.
-    severity: critical
+    severity: minor
+    level: should
+    risk: The number of BGP sessions grows with the square of the number of nodes.
     confirm: mesh-settings
     cni: [calico]
     needs: [bgp]
@@ -49,7 +52,8 @@ requirements:
 
   NET-ROUTE-003:
     title: Every cluster has a route reflector with a cluster id that no other cluster of its AS uses.
-    severity: blocker
+    severity: normal
+    ground: declared
     confirm: node
     cni: [calico]
     needs: [bgp]
@@ -72,9 +76,10 @@ requirements:
 
   NET-ROUTE-004:
     title: Every cluster has at least two ready route reflectors or clustermesh-apiserver replicas.
-    severity: normal
-    cni: [calico, cilium]
+    severity: minor
     level: should
+    risk: The loss of one node stops the exchange of routes with that cluster.
+    cni: [calico, cilium]
     method:
       observation: >-
         Calico: counts the Ready nodes that `regions[].route_reflectors` selects. Cilium: reads the desired and ready
@@ -94,7 +99,8 @@ requirements:
 
   NET-ROUTE-005:
     title: Every iBGP session that the planned topology needs is Established, or every Cilium agent is healthy.
-    severity: blocker
+    severity: critical
+    ground: measured
     confirm: sessions
     cni: [calico, cilium]
     method:
@@ -124,7 +130,8 @@ requirements:
 
   NET-ROUTE-006:
     title: Every route reflector, full-mesh cluster or Cilium agent is connected to each remote cluster as planned.
-    severity: blocker
+    severity: critical
+    ground: measured
     confirm: sessions
     cni: [calico, cilium]
     method:
@@ -153,6 +160,7 @@ requirements:
   NET-ROUTE-007:
     title: Every cross-cluster peering uses current addresses of a remote BGP speaker or clustermesh-apiserver.
     severity: critical
+    ground: proven
     confirm: peers
     cni: [calico, cilium]
     method:
@@ -181,6 +189,7 @@ requirements:
   NET-ROUTE-008:
     title: Every node routes each remote IPAM block to the node that owns it, with the planned encapsulation.
     severity: blocker
+    ground: proven
     confirm: pod-routes
     needs: [node-probes]
     method:
@@ -215,7 +224,8 @@ requirements:
 
   NET-ROUTE-011:
     title: Nodes have routes to all remote service CIDRs if services are routed, and to none otherwise.
-    severity: critical
+    severity: normal
+    ground: declared
     confirm: fib
     needs: [node-probes]
     method:
@@ -246,7 +256,10 @@ requirements:
 
   NET-ROUTE-013:
     title: Every remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT.
-    severity: critical
+    severity: normal
+    ground: proven
+    overruled_by: [NET-POD-002, NET-POD-004, NET-POD-008]
+    risk: A new pod can get an address of another cluster, or a route without the tunnel.
     confirm: ip-pools
     cni: [calico]
     needs: [bgp]
@@ -267,7 +280,10 @@ requirements:
 
   NET-ROUTE-014:
     title: The CNI applies SNAT neither to remote IP pools nor to traffic for pods of another cluster.
-    severity: critical
+    severity: normal
+    ground: proven
+    overruled_by: [NET-POD-004]
+    risk: Traffic of other address ranges than the probed ones can lose its source address.
     confirm: ip-pools
     needs: [probe-traffic]
     method:
@@ -297,7 +313,8 @@ requirements:
 
   NET-ROUTE-015:
     title: The CNI's tunnel peers cover every other region and lie in the planned node subnets.
-    severity: critical
+    severity: normal
+    ground: declared
     cni: [calico, cilium]
     method:
       observation: >-
@@ -322,7 +339,8 @@ requirements:
 
   NET-ROUTE-016:
     title: BGP carries only planned pod and service prefixes, each originated in its own cluster's AS.
-    severity: blocker
+    severity: normal
+    ground: declared
     confirm: rib
     cni: [calico]
     needs: [bgp]
@@ -345,7 +363,8 @@ requirements:
 
   NET-ROUTE-017:
     title: Other clusters learn a new pod route or address, and its removal, within the convergence budget.
-    severity: critical
+    severity: normal
+    ground: measured
     cni: [calico, cilium]
     needs: [disruption, node-probes]
     method:
@@ -374,7 +393,9 @@ requirements:
 
   NET-ROUTE-018:
     title: Between clusters with an Established BGP session, the best paths have no transit AS.
-    severity: normal
+    severity: minor
+    level: should
+    risk: The loss of the transit cluster interrupts the routes between two others.
     confirm: rib
     cni: [calico]
     needs: [bgp]
@@ -396,6 +417,7 @@ requirements:
   NET-ROUTE-019:
     title: Every Cilium agent lists every remote node with its current address and its `podCIDRs`, if any.
     severity: critical
+    ground: proven
     confirm: rib
     cni: [cilium]
     needs: [tunnel-map]
@@ -417,7 +439,9 @@ requirements:
 
   NET-ROUTE-020:
     title: Every Cilium agent has the security identities of all clusters, under the correct cluster name.
-    severity: normal
+    severity: minor
+    level: should
+    risk: If a pod uses such an identity, policy on other nodes can drop its traffic.
     confirm: identities
     cni: [cilium]
     needs: [federation]
@@ -444,6 +468,7 @@ requirements:
   NET-ROUTE-021:
     title: Sessions and routes recover automatically after a node's CNI agent restarts.
     severity: critical
+    ground: measured
     confirm: sessions
     cni: [calico, cilium]
     needs: [disruption, node-probes]

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
-from meshproof.analysis.cni_state import CANNOT_RECONNECT, cilium_kubectl, disconnection_cause
+from meshproof.analysis.cni_state import CANNOT_RECONNECT, cilium_kubectl, disconnection_cause, slow_reconnect_gaps
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
     Component,
@@ -202,6 +202,7 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
             *gap_findings(inventory.gaps),
             *(node_gap(node, "the agent's remote cluster connections", federation.gaps) for node in unobserved),
             *_kvstoremesh_gaps(plan, federation, unobserved_caches),
+            *slow_reconnect_gaps(plan, federation),
         ],
         remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-dbg troubleshoot clustermesh",
     )
@@ -354,7 +355,7 @@ def _problem(link: RemoteCluster | None) -> str | None:
         return "not in the agent's list of remote clusters"
     if not link.connected:
         return "not connected"
-    if link.reconnect_error:
+    if link.reconnect_error and not link.reconnect_was_slow:
         return CANNOT_RECONNECT
     if not link.ready:
         return "connected, but not ready"

@@ -7,6 +7,7 @@ requirements:
   DB-SURV-001:
     title: When a region loses power or its database pods, the other regions resume reads and writes within the RTO.
     severity: blocker
+    ground: measured
     needs: [database, disruption]
     outages: [power, pods]
     method:
@@ -33,6 +34,7 @@ requirements:
   DB-SURV-002:
     title: While the region under test is isolated, the other regions resume reads and writes within the RTO.
     severity: blocker
+    ground: measured
     needs: [database, disruption]
     outages: [isolation, one-way]
     method:
@@ -57,6 +59,7 @@ requirements:
   DB-SURV-003:
     title: The isolated region acknowledges no write, and its database pods fail their readiness check.
     severity: blocker
+    ground: measured
     needs: [database, disruption]
     outages: [isolation]
     method:
@@ -77,7 +80,8 @@ requirements:
 
   DB-SURV-004:
     title: After each outage of a region, the database is fully replicated again within the rejoin budget.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [database, disruption]
     method:
       observation: >-
@@ -102,6 +106,7 @@ requirements:
   DB-SURV-005:
     title: No write that was acknowledged to the test clients is lost in any outage (RPO 0).
     severity: blocker
+    ground: measured
     needs: [database, disruption]
     method:
       observation: >-
@@ -124,6 +129,7 @@ requirements:
   DB-SURV-006:
     title: The loss of two regions stops writes; writes resume within the rejoin budget, with no data lost.
     severity: critical
+    ground: measured
     needs: [database, disruption]
     outages: [power, pods]
     two_regions: true
@@ -150,6 +156,7 @@ requirements:
   DB-SURV-007:
     title: After one pod per region is killed, service resumes within the RTO, or the rejoin budget if quorum was lost.
     severity: normal
+    ground: measured
     needs: [database, disruption]
     outages: [pod-each]
     method:
@@ -172,7 +179,8 @@ requirements:
 
   DB-SURV-008:
     title: While one Kubernetes control plane is down, SQL sessions in the other regions neither break nor stall.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [database, disruption]
     outages: [control-plane]
     method:
@@ -193,7 +201,8 @@ requirements:
 
   DB-SURV-009:
     title: While one region's routing control plane restarts, SQL sessions neither break nor stall.
-    severity: critical
+    severity: normal
+    ground: measured
     cni: [calico, cilium]
     needs: [database, disruption]
     outages: [routing]
@@ -217,6 +226,7 @@ requirements:
   DB-SURV-010:
     title: Database pods in healthy regions do not restart during an outage of another region.
     severity: critical
+    ground: measured
     confirm: database-pods
     needs: [database, disruption]
     method:
@@ -236,6 +246,7 @@ requirements:
   DB-SURV-011:
     title: Failover from the primary region meets the RTO, and every must_survive database is configured for it.
     severity: critical
+    ground: measured
     needs: [database, disruption]
     outages: [pods, isolation, power, hang, one-way]
     method:
@@ -261,7 +272,8 @@ requirements:
 
   DB-SURV-012:
     title: Every must_survive database survives the loss of any region, by its survival goal and its replicas.
-    severity: normal
+    severity: critical
+    ground: declared
     needs: [database]
     method:
       observation: Reads the survival goal and replica placement of every database. Injects no fault.
@@ -280,6 +292,7 @@ requirements:
   DB-SURV-013:
     title: The database pod that receives SIGTERM exits with code 0 within its grace period.
     severity: normal
+    ground: measured
     needs: [database, disruption]
     outages: [shutdown]
     method:
@@ -298,6 +311,7 @@ requirements:
   DB-SURV-014:
     title: Clients in a region without database pods fail over to another region by DNS name.
     severity: normal
+    ground: measured
     needs: [database, disruption]
     outages: [pods]
     method:

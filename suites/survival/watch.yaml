@@ -6,6 +6,7 @@ requirements:
   OPS-WATCH-001:
     title: Connections between the regions are never interrupted for longer than the stall budget.
     severity: blocker
+    ground: measured
     method:
       observation: One probe pod per region connects to one in every other region, four times per second.
       met: No interruption is longer than `budgets.stall`, apart from an expected loss.
@@ -19,6 +20,7 @@ requirements:
   OPS-WATCH-002:
     title: Cluster DNS is never interrupted for longer than the stall budget.
     severity: blocker
+    ground: measured
     method:
       observation: One probe pod per region queries cluster DNS for a name of each region, once per second.
       met: No interruption is longer than `budgets.stall`, apart from an expected loss.
@@ -30,6 +32,7 @@ requirements:
   OPS-WATCH-003:
     title: The database is degraded for no longer than the RTO in total, and ends no worse than it started.
     severity: blocker
+    ground: measured
     method:
       observation: >-
         SQL clients in every region use a temporary database, and run `database.canaries`. The nodes' metrics and pods
@@ -45,6 +48,7 @@ requirements:
   OPS-WATCH-004:
     title: The region whose loss is expected stops answering, and returns.
     severity: blocker
+    ground: measured
     method:
       observation: Follows the answers of the region's database nodes or, without a database, of its probe pod.
       met: Requests failed for at least 10 s, none succeeded meanwhile, and the region answered again.

@@ -6,7 +6,8 @@ depends_on: [NET-UNDR-006, SEC-TLS-009]
 requirements:
   SEC-TLS-001:
     title: The SQL port rejects logins without TLS.
-    severity: blocker
+    severity: critical
+    ground: measured
     needs: [database, secrets]
     method:
       observation: >-
@@ -28,7 +29,8 @@ requirements:
 
   SEC-TLS-002:
     title: The console port presents a certificate from the planned CA and serves no metrics over plain HTTP.
-    severity: critical
+    severity: normal
+    ground: measured
     needs: [database-workload]
     method:
       observation: >-
@@ -45,7 +47,8 @@ requirements:
 
   SEC-TLS-003:
     title: The database's Secrets and pods in all regions trust exactly the planned CAs.
-    severity: blocker
+    severity: critical
+    ground: declared
     needs: [database-workload]
     method:
       observation: >-
@@ -66,6 +69,7 @@ requirements:
   SEC-TLS-004:
     title: A region's node certificates are valid for the names that peers and clients dial.
     severity: critical
+    ground: proven
     needs: [database-workload]
     method:
       observation: >-
@@ -90,8 +94,9 @@ requirements:
 
   SEC-TLS-006:
     title: No two regions share a node key, and no node certificate is valid for another region's names.
-    severity: critical
+    severity: minor
     level: should
+    risk: A key that is stolen in one region can impersonate the nodes of another.
     needs: [database-workload]
     method:
       observation: >-
@@ -113,6 +118,7 @@ requirements:
   SEC-TLS-007:
     title: Node and client certificates have the common names and extended key usages that the database requires.
     severity: critical
+    ground: proven
     needs: [database-workload, secrets]
     method:
       observation: >-
@@ -134,8 +140,9 @@ requirements:
 
   SEC-TLS-008:
     title: No CA key is in a Secret of the database's namespaces, and its pods mount neither that nor the root client's.
-    severity: critical
+    severity: minor
     level: should
+    risk: Whoever can read the Secret or enter the pod can log in as root.
     needs: [database-workload, secrets]
     method:
       observation: >-
@@ -157,6 +164,8 @@ requirements:
   SEC-TLS-009:
     title: Every region's database namespace has complete node and root client Secrets.
     severity: critical
+    ground: proven
+    risk: Unless the root client's key is kept elsewhere, no one can drain or decommission a node.
     needs: [database-workload, secrets]
     method:
       observation: >-
@@ -178,6 +187,7 @@ requirements:
   SEC-TLS-010:
     title: Only their owner can access mounted private keys, except that the group may read keys owned by root.
     severity: normal
+    ground: proven
     needs: [database-workload, secrets]
     method:
       observation: >-
@@ -194,6 +204,7 @@ requirements:
   SEC-TLS-012:
     title: Every certificate in the database's Secrets and on its ports is valid and not overdue for renewal.
     severity: critical
+    ground: proven
     needs: [database-workload]
     method:
       observation: >-
@@ -214,7 +225,8 @@ requirements:
 
   SEC-TLS-013:
     title: The declared SQL user cannot log in without credentials, or with a certificate from an untrusted CA.
-    severity: blocker
+    severity: critical
+    ground: measured
     needs: [database, secrets]
     method:
       observation: >-
@@ -236,6 +248,7 @@ requirements:
   SEC-TLS-014:
     title: The demo users of public tutorials cannot log in with their published password.
     severity: critical
+    ground: measured
     needs: [database, secrets]
     method:
       observation: >-
@@ -252,6 +265,7 @@ requirements:
   SEC-TLS-015:
     title: Inter-node mTLS rejects a node certificate from an untrusted CA.
     severity: critical
+    ground: measured
     needs: [database, secrets]
     method:
       observation: >-

@@ -397,7 +397,7 @@ def _secret_defects(
     required = names if needs_ca else [certificate, key]
     missing = [name for name in required if name not in entries]
     if not entries:
-        yield Finding(location, "to exist", "not found")
+        yield Finding(location, "to exist", "not found", advisory=stem != NODE)
     elif missing:
         yield Finding(location, f"entries {format_list(names)}", f"{format_list(missing)} missing")
     elif not _is_key_pair(entries[certificate], entries[key]):

@@ -6,7 +6,9 @@ depends_on: [NET-UNDR-006]
 requirements:
   NET-UNDR-001:
     title: Each region has exactly one VPC, and the regions are distinct.
-    severity: blocker
+    severity: minor
+    level: should
+    risk: The checks of the cloud network can examine another VPC than that of the nodes.
     confirm: vpcs
     needs: [cloud-network]
     method:
@@ -23,7 +25,9 @@ requirements:
 
   NET-UNDR-002:
     title: Every node subnet has a default route to the internet, directly or through a NAT gateway.
-    severity: critical
+    severity: minor
+    level: should
+    risk: Without a mirror or a proxy, nodes cannot pull public images.
     confirm: vpc-routes
     needs: [cloud-network]
     method:
@@ -49,6 +53,9 @@ requirements:
   NET-UNDR-003:
     title: For every other region, each VPC has an active peering or an active transit gateway attachment.
     severity: blocker
+    ground: proven
+    overruled_by: [NET-POD-002]
+    risk: The traffic between the regions depends on a path that was not examined.
     confirm: vpc-peerings
     needs: [cloud-network]
     method:
@@ -74,6 +81,9 @@ requirements:
   NET-UNDR-004:
     title: Every node and pod subnet routes remote node subnets to their VPC, and discards no planned address.
     severity: blocker
+    ground: proven
+    overruled_by: [NET-POD-002]
+    risk: A new node in the affected range can be unreachable.
     confirm: vpc-routes
     needs: [cloud-network]
     method:
@@ -100,7 +110,10 @@ requirements:
 
   NET-UNDR-006:
     title: Every node replies to pings from every node of the other regions at its private address.
-    severity: blocker
+    severity: normal
+    ground: measured
+    overruled_by: [NET-POD-002]
+    risk: Only ping is filtered, so monitoring that uses it reports working nodes as down.
     confirm: ping
     needs: [node-probes, probe-traffic]
     method:
@@ -122,7 +135,9 @@ requirements:
 
   NET-UNDR-007:
     title: No hop that responds to a traceroute between two regions has a public address.
-    severity: critical
+    severity: minor
+    level: should
+    risk: Traffic between the regions may cross the internet.
     confirm: traceroute
     needs: [node-probes, probe-traffic]
     method:
@@ -142,6 +157,7 @@ requirements:
   NET-UNDR-008:
     title: Removing the peering of the first two regions disconnects that pair on the underlay and no other pair.
     severity: normal
+    ground: measured
     needs: [cloud-network, disruption]
     method:
       observation: >-
@@ -160,6 +176,7 @@ requirements:
   NET-UNDR-010:
     title: The underlay allows the planned pod traffic, encapsulated as planned, between any two nodes.
     severity: blocker
+    ground: measured
     confirm: security-groups
     needs: [node-probes]
     method:
@@ -190,7 +207,8 @@ requirements:
 
   NET-UNDR-011:
     title: The ports that Kubernetes, the CNI and the mesh control plane need are not filtered between nodes.
-    severity: blocker
+    severity: normal
+    ground: measured
     confirm: security-groups
     needs: [node-probes]
     method:
@@ -219,6 +237,7 @@ requirements:
   NET-UNDR-012:
     title: An administrator can connect to the Kubernetes API of every region, and to SSH if it is planned.
     severity: normal
+    ground: measured
     confirm: security-groups
     method:
       observation: >-
@@ -238,6 +257,7 @@ requirements:
   NET-UNDR-013:
     title: From outside the regions' VNets, custom security group rules allow the planned ports and nothing else.
     severity: normal
+    ground: declared
     cloud: azure
     needs: [cloud-network]
     method:
@@ -258,8 +278,8 @@ requirements:
   NET-UNDR-014:
     title: Tunnel, BGP, etcd and database ports are closed to the internet.
     severity: critical
+    ground: measured
     confirm: security-groups
-    level: should
     method:
       observation: >-
         Connects from the `outside` host to the kubelet, etcd, BGP, Typha, Cilium health, Cluster Mesh and database
@@ -283,9 +303,9 @@ requirements:
 
   NET-UNDR-015:
     title: Security groups limit SSH and the Kubernetes API to administrator and mesh CIDRs.
-    severity: normal
+    severity: critical
+    ground: proven
     confirm: security-groups
-    level: should
     needs: [cloud-network]
     method:
       observation: >-
@@ -307,7 +327,10 @@ requirements:
   NET-UNDR-016:
     title: >-
       The source/destination check is off, unless pod traffic is always encapsulated or uses VPC-assigned addresses.
-    severity: critical
+    severity: normal
+    ground: proven
+    overruled_by: [NET-POD-002, NET-POD-006]
+    risk: The VPC drops pod traffic that leaves such an instance unencapsulated.
     cloud: aws
     needs: [cloud-network]
     method:
@@ -329,6 +352,7 @@ requirements:
   NET-UNDR-017:
     title: The sysctls required for forwarding are enabled and persist across reboots.
     severity: critical
+    ground: proven
     needs: [node-probes]
     method:
       observation: >-
@@ -345,9 +369,10 @@ requirements:
 
   NET-UNDR-020:
     title: The clocks of any two nodes differ by less than the clock offset budget.
-    severity: normal
-    confirm: clock
+    severity: minor
     level: should
+    risk: A database node stops if its clock offset grows to the database's limit.
+    confirm: clock
     method:
       observation: >-
         Measures each node's clock against the runner's from a probe pod. Each of several exchanges bounds the

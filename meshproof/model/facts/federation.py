@@ -46,6 +46,15 @@ class RemoteCluster:
     cached: bool = False
     reconnect_error: str = ""
 
+    @property
+    def reconnect_was_slow(self) -> bool:
+        """Whether only the read after the TCP and TLS handshakes timed out, beside a connection that works.
+
+        `reconnect_error` is the first step of Cilium's `troubleshoot` that failed.
+        """
+        timed_out = self.reconnect_error == "Failed to retrieve key from etcd: context deadline exceeded"
+        return timed_out and self.connected and self.ready
+
 
 @dataclass(frozen=True)
 class RemoteClusterConfig:

@@ -157,6 +157,22 @@ def test_connection_counts_only_if_a_new_one_succeeds(mesh, requirement, status,
     assert reason in observed
 
 
+@pytest.mark.parametrize("requirement", ["MESH-CP-002", "NET-ROUTE-006"])
+@pytest.mark.parametrize(
+    ("status", "error", "outcome"),
+    [
+        ("", "context deadline exceeded", "inconclusive"),
+        ("", "etcdserver: permission denied", "violated"),
+        ("unreachable-", "context deadline exceeded", "violated"),
+    ],
+)
+def test_a_timeout_after_the_handshakes_is_no_measurement(mesh, requirement, status, error, outcome):
+    links = cilium.parse_remotes(captured(f"{status}kvstoremesh-status.json"))
+    replica = (remote_cluster("eastus", None, link, f"Failed to retrieve key from etcd: {error}") for link in links)
+    mesh.federation = replace(mesh.federation, remotes=(*mesh.federation.remotes, *replica))
+    assert mesh.judge(requirement)[0] == outcome
+
+
 def test_agent_reconnects_to_its_own_kvstore():
     reports = parse_troubleshoot(captured("troubleshoot-agent.txt"))
     assert [(each.remote, each.error) for each in reports] == [(NORTH, ""), (WEST, "")]

@@ -193,7 +193,7 @@ def test_allure_page_is_complete_and_offline(run, tmp_path, monkeypatch):
         [failed] = (result for result in results if result["status"] == "failed")
         assert (failed["fullName"], len(failed["history"])) == ("NET-ADDR-006", 1)
         browser.evaluate(f"location.hash = '{failed['id']}'")
-        for text in (MARKUP, "Category: Violated", "Blocker", "suites/addressing/", "verdict.json"):
+        for text in (MARKUP, "Category: Violated", "Normal", "suites/addressing/", "verdict.json"):
             wait_for(browser, text)
         browser.evaluate("[...document.querySelectorAll('#app *')].findLast(e => e.innerText == 'figure.svg').click()")
         wait_until(browser, "[...document.images].some(image => image.naturalWidth == 123)")

@@ -1,0 +1,134 @@
+"""Only what is measured, declared or proven fails the default gate, and no harmful fault passes it."""
+
+from dataclasses import replace
+from datetime import date
+
+import pytest
+
+from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.lab.faults import CATALOGUES
+from meshproof.model.catalogue import Ground, Level, Severity
+from meshproof.model.plan import GateScope
+from meshproof.model.subjects import Location
+from meshproof.model.verdict import Finding, Outcome
+from meshproof.reporting.gate import Gate
+from meshproof.reporting.html.page import render_html
+from meshproof.reporting.markdown import render_markdown
+from meshproof.reporting.terminal import format_summary
+from tests.unit.reporting.html_samples import finished_run
+from tests.unit.reporting.test_answers import CATALOGUE, results, row
+
+HARMLESS = {
+    "redundancy or hardening is missing": """
+        database-image-differs database-two-on-a-node database-pdb-too-permissive database-pdb-missing
+        database-pdb-selects-no-pods single-dns-server one-upstream-only kvstore-replicas-on-one-node
+        tls-certificate-of-all-regions tls-ca-key-in-secret tls-root-key-mounted tls-client-secret-missing
+    """,
+    "no traffic uses the object or setting": """
+        undeclared-peer second-plugin second-vpc blackhole-in-route-table full-node-mesh-on nat-for-a-remote-pool
+        identity-of-a-misspelt-cluster policy-selector-matches-nothing policy-peer-cluster-unknown
+        policy-peer-namespace-unknown
+    """,
+    "pods connect and names resolve": """
+        component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
+        pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
+    """,
+}
+"""The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
+
+HARM_SHOWN_BY = {
+    "MESH-CP-002": "old-typha",
+    "NET-ADDR-002": "vpcs-overlap",
+    "NET-ADDR-005": "remote-pool-enabled",
+    "NET-ADDR-013": "node-name-used-twice",
+    "NET-DNS-004": "single-dns-server-fails-on-restart",
+    "NET-DNS-006": "remote-zone-missing own-zone-forwarded",
+    "NET-MTU-006": "tunnel-protocols-differ",
+    "NET-POD-002": """
+        remote-pool-missing peering-not-accepted region-partitioned peering-forbids-traffic
+        wrong-peering-in-route-table node-pair-cut-on-the-underlay
+    """,
+    "NET-POD-004": "mesh-masqueraded",
+    "NET-POD-006": "unencapsulated-with-source-dest-check",
+    "NET-POD-008": "private-names-shared",
+    "NET-POD-009": "no-default-route",
+    "NET-POD-017": "slow-tunnel",
+    "NET-POD-019": "throttled-tunnel",
+    "NET-POL-005": "policy-impossible-selector policy-selector-contradicts-itself",
+    "NET-ROUTE-003": "reflector-unlabelled",
+    "NET-ROUTE-006": "kvstore-not-deployed",
+    "NET-ROUTE-008": "block-of-another-cluster",
+    "NET-ROUTE-019": "kvstore-foreign-entries",
+}
+"""For harmful faults whose own requirement can be an advisory, the entry of `follows` that shows the harm."""
+
+
+def exit_code(*changed, level="must"):
+    return Gate(results(*changed), level, GateScope(), (), date.min).exit_code
+
+
+def violated(identifier, *advisory, **fields):
+    """Return a violated requirement with one finding for each flag."""
+    result = row(identifier, Outcome.VIOLATED)
+    findings = tuple(LocatedFinding(Finding("a", "b", "c", advisory=each), Location()) for each in advisory)
+    return replace(result, checks=(replace(result.checks[0], violations=findings, **fields),))
+
+
+def test_no_harmful_fault_passes_the_default_gate():
+    shown_by = {name: identifier for identifier, names in HARM_SHOWN_BY.items() for name in names.split()}
+    passing = set()
+    for fault in (each for faults in CATALOGUES.values() for each in faults()):
+        ids = {fault.requirement} | (fault.follows & {shown_by.get(fault.name)})
+        rows = [violated(each, bool(CATALOGUE.get(each).risk)) for each in ids]  # the mildest possible findings
+        assert exit_code(*rows, level="all") == 1
+        if exit_code(*rows) == 0:
+            passing.add(fault.name)
+    assert passing == {name for names in HARMLESS.values() for name in names.split()}
+
+
+def test_every_requirement_has_a_ground_or_a_risk():
+    for each in CATALOGUE.requirements:
+        assert (each.level is Level.SHOULD) == (each.ground is None) == (each.severity is Severity.MINOR), each.id
+        assert each.risk or (each.ground and not each.overruled_by), each.id
+        for measurement in map(CATALOGUE.get, each.overruled_by):
+            assert (measurement.ground, measurement.risk) == (Ground.MEASURED, ""), each.id
+
+
+@pytest.mark.parametrize("verdict", [each for each in Outcome if each is not Outcome.NOT_APPLICABLE])
+def test_only_measurements_that_are_all_met_overrule(verdict):
+    for each in CATALOGUE.requirements:
+        for measurement in each.overruled_by:
+            assert exit_code(violated(each.id), row(measurement, verdict)) == (verdict is not Outcome.MET)
+
+
+@pytest.mark.parametrize(("absent", "code"), [(["NET-POD-006"], 0), (["NET-POD-002", "NET-POD-006"], 1)])
+def test_one_measurement_must_apply(absent, code):
+    assert exit_code(violated("MESH-CP-015"), *(row(each, Outcome.NOT_APPLICABLE) for each in absent)) == code
+
+
+@pytest.mark.parametrize(
+    ("other_check", "code"),
+    [
+        (row("NET-DNS-014", Outcome.MET), 0),
+        (violated("NET-DNS-014", True), 0),
+        (violated("NET-DNS-014", True, False), 1),
+        (violated("NET-DNS-014", True, has_gaps=True), 11),
+        (row("NET-DNS-014", Outcome.INCONCLUSIVE), 11),
+    ],
+)
+def test_an_advisory_finding_hides_nothing(other_check, code):
+    advisory = violated("NET-DNS-014", True)
+    assert exit_code(replace(advisory, checks=advisory.checks + other_check.checks)) == code
+
+
+def test_reports_state_the_risk_of_filtered_ping(tmp_path):
+    run = finished_run(tmp_path, {"NET-UNDR-006": "no answer"})
+    terminal = "\n".join(format_summary(run.compliance, "report", "", 200, lambda text, **_: text))
+    assert run.compliance.passed
+    for report in (terminal, render_markdown(run), render_html(run)):
+        assert "Only ping is filtered" in report
+
+
+def test_the_root_cause_is_what_fails_the_gate(tmp_path):
+    compliance = finished_run(tmp_path, {"NET-UNDR-001": "two VPCs", "SEC-TLS-013": "no password"}).compliance
+    assert compliance.root_cause.requirement == "SEC-TLS-013"
