@@ -4,32 +4,71 @@
 areas: [addressing, underlay, routing, reachability, mtu, dns, formation, survival, policy, flows, tls, control_plane]
 
 # What every report answers first. See docs/reference/answers.md. The first essential requirement that is met gives the
-# key figure.
+# key figure. `refuted_by` has the violations that make the README's sentence false, each with the words of that answer.
 questions:
   routes:
     title: Route exchange
     essential: [NET-ROUTE-008, NET-ROUTE-006, NET-ROUTE-005, NET-ROUTE-019]
     related: [NET-ROUTE]
+    refuted_by:
+      NET-ROUTE-008: a node lacks a correct route to remote pods
+      NET-ROUTE-019: an agent has a wrong list of remote nodes
+    stand_ins: [calico, cilium]
   pods:
     title: Pod reachability
     essential: [NET-POD-002, NET-POD-006]
-    related: [NET-POD-004, NET-POD-008, NET-POD-010, NET-POD-011, NET-POD-015, NET-POD-020, NET-POD-022, NET-POD-023]
+    related: [NET-POD]
+    refuted_by:
+      NET-POD-002: some pods do not reach another cluster
+      NET-POD-006: some pods of one cluster do not reach each other
+      NET-POD-010: a new pod is not reachable in time
+      NET-POD-015: packets between pods are lost
+      NET-POD-022: traffic to the database's ports is lost or late
+      NET-POD-023: a node discards or diverts database traffic
+    stand_ins: [calico, cilium]
   mtu:
     title: MTU and encapsulation
     essential: [NET-MTU-001, NET-MTU-002, NET-MTU-003, NET-MTU-004, NET-MTU-006]
     related: [NET-MTU]
+    refuted_by:
+      NET-MTU-001: full-size packets exceed the path MTU
+      NET-MTU-002: a path mishandles large packets
+      NET-MTU-003: a bulk transfer stalls or fails
+      NET-MTU-004: packets are not in the planned tunnel
+      NET-MTU-006: the encapsulation differs from the plan
+      NET-MTU-012: packets are not encrypted as planned
+    stand_ins: [calico, cilium, encapsulation]
   dns:
     title: Cross-cluster DNS
     essential: [NET-DNS-006, NET-DNS-005]
     related: [NET-DNS]
+    refuted_by:
+      NET-DNS-006: a database name does not resolve correctly
+      NET-DNS-007: database pods do not resolve each other
   survival:
     title: Quorum and survival
     essential: [DB-SURV-001, DB-SURV-002, DB-SURV-005, DB-SURV-012, DB-FORM-001]
-    related: [DB-SURV, DB-FORM-002, DB-FORM-010, DB-FORM-011, DB-FORM-013, DB-FORM-014]
+    related: [DB-SURV, DB-FORM]
+    refuted_by:
+      DB-SURV-005: a write was lost, or a read was wrong
+      DB-SURV-003: an isolated region kept serving
+      DB-SURV-001: service did not resume in time after a region's loss
+      DB-SURV-002: service did not resume in time in a partition
+      DB-SURV-011: failover from the primary region is not assured
+      DB-SURV-012: a database would not survive a region's loss
+      DB-FORM-014: a region's loss would cost quorum or writes
+      DB-FORM-002: the regions run separate databases
+    stand_ins: [database]
   ports:
     title: Only {ports}
     essential: [NET-POL-011, NET-POL-007, NET-POL-005, NET-POL-012]
-    related: [NET-POL-013, NET-POL-014, NET-POL-015]
+    related: [NET-POL]
+    refuted_by:
+      NET-POL-011: an undeclared source or port is allowed
+      NET-POL-007: an undeclared port is open between database pods
+      NET-POL-014: a cluster lacks a policy for the database
+      NET-POL-015: policy does not follow new or relabelled pods
+    stand_ins: [calico, cilium, policy]
 
 # The ids of removed requirements, which are never reused.
 reserved:

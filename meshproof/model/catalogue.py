@@ -179,14 +179,18 @@ class Question:
     Attributes:
         name: as in `scope.include` ("routes").
         title: "{ports}" stands for the database's declared ports.
-        essential: the ids that must be met for a yes, if they apply.
-        related: the other ids whose violation rules out a yes.
+        essential: the ids that must be decided for a yes, if they apply.
+        related: the other ids whose violations the answer counts.
+        refuted_by: the ids whose violation makes the answer no, worst first, each with the sentence that says why.
+        stand_ins: the components of `Fleet.stand_ins` on which the answer depends.
     """
 
     name: str
     title: str
     essential: tuple[str, ...]
     related: tuple[str, ...] = ()
+    refuted_by: Mapping[str, str] = field(default_factory=dict)
+    stand_ins: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -273,12 +277,14 @@ def _question(name: str, entry: Any, requirements: Sequence[Requirement]) -> Que
         "title": _text,
         "essential": partial(_names, known=ids),
         "related": partial(_names, known=ids | areas),
+        "refuted_by": lambda data: _fields(data, dict.fromkeys(ids, _text), ()),
+        "stand_ins": _names,
     }
     with _error_context(name):
-        values = _fields(entry, parsers, ("title", "essential"))
+        values = _fields(entry, parsers, ("title", "essential", "refuted_by"))
     essential, named = values["essential"], set(values.get("related", ()))
     related = (item.id for item in requirements if {item.id, item.area} & named and item.id not in essential)
-    return Question(name, values["title"], essential, tuple(related))
+    return replace(Question(name, **values), related=tuple(related))
 
 
 def _read_yaml(path: Path) -> Any:

@@ -1,54 +1,102 @@
 """The answers to the catalogue's questions, derived from the verdicts (docs/reference/answers.md). No I/O."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from meshproof.analysis.service.measure import coverage_remarks
-from meshproof.model.catalogue import Level, Question
-from meshproof.model.formatting import format_list
+from meshproof.model.catalogue import Question
+from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Plan
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.aggregation import RequirementResult, RunResults
-from meshproof.reporting.model import Answer, AnswerEntry
+from meshproof.reporting.gate import count_advisories, is_advisory
+from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry
 
 MAX_TITLE_PORTS = 3
 
-
-def answer_questions(results: RunResults, plan: Plan) -> tuple[AnswerEntry, ...]:
-    """Return the answer to each question of `results`, in catalogue order."""
-    return tuple(_answer(question, results, plan) for question in results.questions)
+_UNDECIDED = (Outcome.INCONCLUSIVE, Outcome.NOT_TESTED, Outcome.NOT_COVERED)
+_STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tunnel", "database": "PostgreSQL"}
 
 
-def _answer(question: Question, results: RunResults, plan: Plan) -> AnswerEntry:
+def answer_questions(
+    results: RunResults, plan: Plan, *, stand_ins: Collection[str] = (), outages: Sequence[OutageEntry] = ()
+) -> tuple[AnswerEntry, ...]:
+    """Return the answer to each question of `results`, in catalogue order.
+
+    Args:
+        results: the verdicts and the questions.
+        plan: the environment file.
+        stand_ins: the components that the environment simulates.
+        outages: those of the run, for the worst RTO.
+    """
+    return tuple(_answer(question, results, plan, stand_ins, outages) for question in results.questions)
+
+
+def _answer(
+    question: Question, results: RunResults, plan: Plan, stand_ins: Collection[str], outages: Sequence[OutageEntry]
+) -> AnswerEntry:
+    ids = dict.fromkeys((*question.refuted_by, *question.essential, *question.related))
+    rows = [results.row(each) for each in ids]
     essential = [row for row in map(results.row, question.essential) if row.verdict is not Outcome.NOT_APPLICABLE]
-    related = [row for row in map(results.row, question.related) if row.requirement.level is Level.MUST]
-    failed = [row for row in (*essential, *related) if row.verdict in (Outcome.VIOLATED, Outcome.WAIVED)]
+    advisories = [row for row in rows if is_advisory(row, results)]
+    violated = [row for row in rows if row.verdict is Outcome.VIOLATED and row not in advisories]
+    refuting = [row for row in violated if row.requirement.id in question.refuted_by]
+    decisive = {*question.refuted_by, *question.essential}
+    waived = [row for row in rows if row.verdict is Outcome.WAIVED and row.requirement.id in decisive]
     met = [row for row in essential if row.verdict is Outcome.MET]
-    undecided = [row for row in essential if row not in (*met, *failed)]
-    if violated := [row for row in failed if row.verdict is Outcome.VIOLATED]:
-        answer, shown, step = Answer.NO, violated, _fix(violated[0])
+    undecided = [row for row in essential if row.verdict in _UNDECIDED]
+    fix = _fix(violated[0], results) if violated else ""
+    if refuting:
+        answer, step = Answer.NO, fix
     elif undecided:
-        answer, shown, step = Answer.PARTLY if met or failed else Answer.NOT_TESTED, failed or met, _complete(undecided)
-    elif failed:
-        answer, shown, step = Answer.PARTLY, failed, f"fix {failed[0].requirement.id}, which is waived"
+        answer = Answer.NOT_TESTED if undecided == essential and not waived else Answer.PARTLY
+        step = fix or _complete(undecided)
+    elif waived:
+        answer, step = Answer.PARTLY, fix or f"fix {waived[0].requirement.id}, which is waived"
     elif met:
-        answer, shown, step = Answer.YES, met, ""
+        answer, step = Answer.YES, fix
     else:
-        answer, shown, step = Answer.NOT_TESTED, [], "does not apply to this design"
+        answer, step = Answer.NOT_TESTED, fix or "does not apply to this design"
     if plan.database and answer is not Answer.NO and any(row.requirement.outages for row in met):
         step = "; ".join(filter(None, (step, *coverage_remarks(plan))))
+    shown = next(iter(refuting or waived or met), None)
+    simulated = [_STAND_IN_NAMES.get(each, each) for each in question.stand_ins if each in stand_ins]
+    notes = (
+        pluralize(len(violated), "related violation") if violated and not refuting else "",
+        count_advisories(len(advisories)) if not refuting else "",
+        f"{format_list(simulated)} stand-in{'s' * (len(simulated) > 1)}" if simulated and shown else "",
+    )
+    source = shown or next(iter(undecided), None)
     return AnswerEntry(
         question=question.name,
         title=question.title.replace("{ports}", _declared_ports(plan)),
         answer=answer,
-        figure=shown[0].reason if shown else "",
+        figure=_figure(question, shown, outages) if shown else "",
+        notes=tuple(filter(None, notes)),
         step=step,
-        requirement=next((row.requirement.id for row in (*shown, *undecided)), None),
-        unmet=tuple(row.requirement.id for row in (*failed, *undecided)),
+        requirement=source.requirement.id if source else None,
+        unmet=tuple(row.requirement.id for row in (*refuting, *waived, *undecided)),
     )
 
 
-def _fix(row: RequirementResult) -> str:
-    return f"fix {next(iter(row.follows_from), row.requirement.id)}"
+def _figure(question: Question, row: RequirementResult, outages: Sequence[OutageEntry]) -> str:
+    """Return a short statement, followed by details in parentheses that a narrow report can omit."""
+    if row.verdict is not Outcome.MET:
+        check = row.deciding_check
+        observed = check.findings[0].observed if check and check.findings else row.reason
+        statement = question.refuted_by.get(row.requirement.id, f"{row.requirement.id} is violated")
+        return f"{statement} ({observed})"
+    budgeted = [impact for outage in outages for impact in outage.service if impact.budget_s is not None]
+    if row.requirement.outages and budgeted:
+        worst = max(budgeted, key=lambda impact: (not impact.kept, impact.rto_s))
+        bound = "" if worst.resumed else "at least "
+        return f"the worst RTO is {bound}{worst.rto_s:.1f} s (budget {worst.budget_s:g} s)"
+    return row.reason
+
+
+def _fix(row: RequirementResult, results: RunResults) -> str:
+    """Name the lowest cause that is no advisory."""
+    causes = (each for each in row.follows_from if not is_advisory(results.row(each), results))
+    return f"fix {next(causes, row.requirement.id)}"
 
 
 def _complete(undecided: Sequence[RequirementResult]) -> str:
@@ -59,7 +107,7 @@ def _complete(undecided: Sequence[RequirementResult]) -> str:
     if row.verdict is Outcome.NOT_COVERED:
         return f"needs a run that covers {format_list([each.requirement.id for each in undecided], limit=2)}"
     if row.follows_from:
-        return f"inconclusive until you {_fix(row)}"
+        return f"inconclusive until you fix {row.follows_from[0]}"
     return f"see why {row.requirement.id} is inconclusive"
 
 

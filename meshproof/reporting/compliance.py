@@ -49,6 +49,7 @@ from meshproof.reporting.model import (
     CheckEntry,
     Compliance,
     EnvironmentInfo,
+    OutageEntry,
     RequirementEntry,
     count_verdicts,
 )
@@ -137,10 +138,12 @@ def build_compliance(report: Report) -> Compliance:
 def _data(report: Report) -> dict[str, Any]:
     run, gate, fleet = report.run, report.gate, report.fleet
     plan = (describe_file(run, run.fleet),) if fleet else ()
+    outages = [OutageEntry.model_validate(each) for each in outages_data(fleet.plan, run)] if fleet else []
+    stand_ins = dict(fleet.stand_ins) if fleet else {}
     return {
         "schema_version": 1,
         "summary": report.headline,
-        "answers": answer_questions(gate.results, fleet.plan) if fleet else (),
+        "answers": answer_questions(gate.results, fleet.plan, stand_ins=stand_ins, outages=outages) if fleet else (),
         "run": {
             "id": run.id,
             "start": run.started.isoformat(timespec="seconds"),
@@ -179,7 +182,7 @@ def _data(report: Report) -> dict[str, Any]:
         "root_cause": _cause_data(gate.causes[0], report) if gate.causes else None,
         "other_causes": [_cause_data(cause, report) for cause in gate.causes[1:]],
         "contradictions": contradictions_of(run, fleet) if fleet and gate.results.root_cause else (),
-        "outages": outages_data(fleet.plan, run) if fleet else [],
+        "outages": outages,
         "survival": survival_data(fleet.plan, run) if fleet else [],
     }
 

@@ -41,6 +41,11 @@ def describe_risk(row: RequirementResult, results: RunResults) -> str:
     return row.requirement.risk + (f" The traffic works now ({format_list(met)})." if met else "")
 
 
+def count_advisories(count: int) -> str:
+    """Return "1 advisory" or "2 advisories"; "" for none."""
+    return f"{count} {'advisory' if count == 1 else 'advisories'}" if count else ""
+
+
 def _overruling(row: RequirementResult, results: RunResults) -> list[str]:
     """Return the applicable ids of `overruled_by`, if all are met. What was not measured overrules nothing."""
     verdicts = {each.requirement.id: each.verdict for each in results.rows}
@@ -185,9 +190,11 @@ class Gate:
         rows = [row for row in self.results.rows if row.verdict is not Outcome.NOT_APPLICABLE]
         if self.filters:
             rows = [row for row in rows if row.verdict is not Outcome.NOT_COVERED or self.in_scope(row)]
+        advisories = [row for row in rows if row.verdict is Outcome.VIOLATED and not self._is_failure(row)]
         parts = (
             f"{self.verified} of {len(rows)} {'selected ' if self.filters else ''}requirements met",
-            format_counts(row.verdict for row in rows if row.verdict is not Outcome.MET),
+            format_counts(row.verdict for row in rows if row.verdict is not Outcome.MET and row not in advisories),
+            count_advisories(len(advisories)),
             pluralize(len(self.expired), "expired waiver") if self.expired else "",
         )
         return ", ".join(filter(None, parts)) + (f" ({' '.join(self.filters)})" if self.filters else "")

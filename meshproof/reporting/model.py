@@ -1,7 +1,6 @@
 """The content of compliance.json, from which every other report is rendered. `make schema` publishes its schema."""
 
 import json
-import textwrap
 from collections import Counter
 from collections.abc import Iterable
 from datetime import date, datetime
@@ -23,7 +22,6 @@ from meshproof.storage.evidence import EvidenceRecord
 
 SCHEMA_FILE = Path(__file__).parents[2] / "docs/reference/compliance.schema.json"
 
-_SHORTEST_FIGURE = 20  # characters; fewer say nothing
 
 Timestamp = Annotated[AwareDatetime, PlainSerializer(lambda time: datetime.isoformat(time, timespec="seconds"))]
 Counts = Annotated[dict[str, int], Field(description="Requirements per verdict, including zeros.")]
@@ -181,31 +179,17 @@ class AnswerEntry(_Model):
     question: str = Field(description="Its name, as in scope.include.")
     title: str
     answer: Answer
-    figure: str = Field(description="The key figure: what `requirement` measured. Empty if nothing was decided.")
-    step: str = Field(description="The next step towards a yes; empty for a yes.")
+    figure: str = Field(description="A statement with the key figure. Empty if nothing was decided.")
+    notes: tuple[str, ...] = Field(default=(), description="The related violations and advisories, and the stand-ins.")
+    step: str = Field(description="The next step, if there is one.")
     requirement: str | None = Field(description="The source of the figure, or else the first undecided requirement.")
     unmet: tuple[str, ...] = Field(description="The requirements that prevent a yes.")
 
     def brief_figure(self, limit: int) -> str:
-        """Return the figure in at most `limit` characters.
-
-        A measurement first loses its details in parentheses, and a violation the end of its subject.
-        """
-        brief = self.figure if self.answer is Answer.NO else self.figure.partition(" (")[0]
-        for text in (self.figure, brief):
-            if len(text) <= limit:
-                return text
-        if limit < _SHORTEST_FIGURE:
-            return ""
-        subject, _, observed = self.figure.partition(": ")
-        if self.answer is Answer.NO and observed:
-            subject = _shorten(subject, max(limit // 2, limit - len(f": {observed}")))
-            return _shorten(f"{subject}: {observed}", limit)
-        return _shorten(self.figure, limit)
-
-
-def _shorten(text: str, limit: int) -> str:
-    return textwrap.shorten(text, limit, placeholder=" ...", break_on_hyphens=False)
+        """Return the figure and the notes. Above `limit` characters, the details are omitted; nothing is cut."""
+        statement = self.figure.partition(" (")[0].partition("; ")[0]
+        whole, brief = ("; ".join(filter(None, (text, *self.notes))) for text in (self.figure, statement))
+        return whole if len(whole) <= limit else brief
 
 
 class RootCauseEntry(_Model):

@@ -84,7 +84,7 @@ def format_answers(
     markup: Callable[..., str],
     labels: Mapping[Answer, str] = _ANSWER_LABELS,
 ) -> Iterator[str]:
-    """Yield one line per answer. The figure is shortened to fit `width`; the step is wrapped if it alone does not.
+    """Yield the lines of the answers. One that exceeds `width` loses its details, and is then wrapped.
 
     Args:
         answers: in display order.
@@ -206,7 +206,12 @@ def _inconclusive(compliance: Compliance) -> Iterator[_Field]:
 
 def _untested(compliance: Compliance) -> Iterator[_Field]:
     hidden = [row.id for row in compliance.requirements if any(x.verdict is Outcome.NOT_COVERED for x in row.tests)]
-    if compliance.gate.result != "INTERRUPTED":
+    if compliance.passed and compliance.untested[SHOWN_ITEMS:]:  # as in a first run, where one step is enough
+        count = pluralize(sum(len(ids) for _, ids in compliance.untested), "requirement")
+        yield _Field("Not tested", [f"{count}; the report lists what each needs"], None, 2, "yellow")
+        steps = [f"{each.title}: {each.step}" for each in compliance.answers if each.unmet]
+        yield _Field("Next step", steps[:1], None)
+    elif compliance.gate.result != "INTERRUPTED":
         blocking = not compliance.root_cause and any(
             ids[0] in compliance.gate.blocking and ids[0] not in hidden for _, ids in compliance.untested
         )

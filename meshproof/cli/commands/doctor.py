@@ -58,7 +58,7 @@ _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 @click.option("--outages", type=click.Choice(["needed", "all"]), default="needed", help="As for `run`.")
 @click.option("--outage", metavar="NAME", multiple=True, help="Check the permissions for only this outage.")
 @click.option("--gate", "level", type=click.Choice(["must", "all"]), default="must", help="As for `run`.")
-@click.option("-v", "--verbose", is_flag=True, help="Also list the requirements that are tested or not applicable.")
+@click.option("-v", "--verbose", is_flag=True, help="List the ids of the requirements, and why some do not apply.")
 @json_option
 def doctor(
     file: Path, disruption: bool, outages: str, outage: tuple[str, ...], level: str, verbose: bool, as_json: bool
@@ -236,7 +236,7 @@ def _format_coverage(gate: Gate, verbose: bool) -> Iterator[str]:
         for title, ids in sorted(group.items(), key=lambda item: -len(item[1])):
             if verbose or prediction != "not-applicable":
                 yield f"{len(ids):>5}  {title}"
-            if verbose or prediction in ("conditional", "not-tested"):
+            if verbose:
                 yield _wrap(ids)
         yield ""
 

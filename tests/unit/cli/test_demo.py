@@ -36,7 +36,7 @@ def test_names_the_rejected_route(tmp_path):
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert_stored_verdicts("demo", report)
-    assert [each["answer"] for each in report["answers"]] == ["no", "no", "no", "yes", "no", "not-tested"]
+    assert [each["answer"] for each in report["answers"]] == ["no", "no", "no", "yes", "partly", "not-tested"]
     assert report["root_cause"]["requirement"] == "NET-ROUTE-008"
     assert report["summary"].endswith(next(line for line in lines if line.startswith("FAILED: "))), "on one line"
     predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))

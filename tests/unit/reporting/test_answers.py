@@ -3,6 +3,7 @@
 import re
 from dataclasses import replace
 from datetime import date
+from types import SimpleNamespace
 
 import pytest
 
@@ -74,10 +75,10 @@ def test_related_requirements_alone_answer_nothing(verdict):
         (row("NET-ROUTE-021", Outcome.NOT_TESTED), Answer.YES),
         (row("NET-ROUTE-004", Outcome.VIOLATED), Answer.YES),
         (row("NET-DNS-006", Outcome.VIOLATED), Answer.YES),
-        (row("NET-ROUTE-016", Outcome.VIOLATED), Answer.NO),
-        (row("NET-ROUTE-016", Outcome.WAIVED), Answer.PARTLY),
+        (row("NET-ROUTE-008", Outcome.VIOLATED), Answer.NO),
+        (row("NET-ROUTE-008", Outcome.WAIVED), Answer.PARTLY),
     ],
-    ids=["not applicable", "related and untested", "a SHOULD", "another question", "related", "waived"],
+    ids=["not applicable", "related and untested", "a SHOULD", "another question", "refuting", "waived"],
 )
 def test_other_verdicts(changed, expected):
     assert answer("routes", changed).answer is expected
@@ -86,7 +87,38 @@ def test_other_verdicts(changed, expected):
 def test_a_violation_wins_over_what_is_untested_and_names_its_cause():
     violated = row("NET-POD-006", Outcome.VIOLATED, "dropped", follows_from=("NET-ROUTE-008",))
     found = answer("pods", row("NET-POD-002", Outcome.NOT_TESTED), violated)
-    assert (found.answer, found.figure, found.step) == (Answer.NO, "dropped", "fix NET-ROUTE-008")
+    assert (found.answer, found.step) == (Answer.NO, "fix NET-ROUTE-008")
+    assert found.figure == "some pods of one cluster do not reach each other (dropped)"
+
+
+@pytest.mark.parametrize(
+    ("name", "violated", "note", "step"),
+    [
+        ("routes", ["NET-ROUTE-020"], "1 advisory", ""),
+        ("dns", ["NET-DNS-001", "NET-DNS-013"], "2 advisories", ""),
+        ("routes", ["NET-ROUTE-006"], "1 related violation", "fix NET-ROUTE-006"),
+        ("mtu", ["NET-MTU-010"], "1 related violation", "fix NET-MTU-010"),
+    ],
+)
+def test_violations_that_leave_the_sentence_true_are_counted(name, violated, note, step):
+    found = answer(name, *(row(each, Outcome.VIOLATED) for each in violated))
+    assert (found.answer, found.notes, found.step) == (Answer.YES, (note,), step)
+
+
+def test_every_no_fails_the_default_gate():
+    assert not [each for question in QUESTIONS.values() for each in question.refuted_by if CATALOGUE.get(each).risk]
+
+
+def test_survival_has_the_worst_rto_and_names_the_stand_in():
+    impacts = [
+        SimpleNamespace(rto_s=rto, budget_s=budget, kept=True, resumed=True)
+        for rto, budget in ((28.9, 30), (29.2, 30), (90, None))
+    ]
+    outages = [SimpleNamespace(service=[each]) for each in impacts]
+    found = answer_questions(results(), PLAN, stand_ins=["database"], outages=outages)
+    assert [each.brief_figure(80) for each in found if each.notes] == [
+        "the worst RTO is 29.2 s (budget 30 s); PostgreSQL stand-in"
+    ]
 
 
 def test_the_step_has_the_most_prerequisites():

@@ -3,6 +3,7 @@
 import pytest
 
 from meshproof.model.catalogue import load_catalogue
+from meshproof.model.verdict import Outcome
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers, format_summary
 from tests.unit.reporting.html_samples import finished_run
@@ -44,12 +45,12 @@ def test_the_answers_come_first(tmp_path):
     compliance = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"}).compliance
     assert format_summary(compliance, "report", "", 120, plain)[:8] == [
         "",
-        "Route exchange         yes  fine",
-        "Pod reachability       yes  fine",
-        "MTU and encapsulation  yes  fine",
-        "Cross-cluster DNS      no   NXDOMAIN; fix NET-DNS-006",
+        "Route exchange         yes  fine; Calico stand-in",
+        "Pod reachability       yes  fine; Calico stand-in",
+        "MTU and encapsulation  yes  fine; Calico and tunnel stand-ins",
+        "Cross-cluster DNS      no   a database name does not resolve correctly (NXDOMAIN); fix NET-DNS-006",
         "Quorum and survival    yes  fine; your tables are not measured without database.canaries",
-        "Only 26257/8080        yes  fine",
+        "Only 26257/8080        yes  fine; Calico stand-in",
         "",
     ]
 
@@ -59,25 +60,35 @@ def test_the_answers_come_first(tmp_path):
     [
         (80, ["MTU  partly  24/24 paths conform (MTU 1450); needs the tier node-access"]),
         (60, ["MTU  partly  24/24 paths conform; needs the tier node-access"]),
-        (30, ["MTU  partly  needs the tier", "             node-access"]),
+        (50, ["MTU  partly  24/24 paths conform; needs the tier", "             node-access"]),
     ],
 )
-def test_the_figure_gives_way_to_the_step(width, expected):
+def test_the_details_give_way_to_the_step(width, expected):
     texts = {"title": "MTU", "figure": "24/24 paths conform (MTU 1450)", "step": "needs the tier node-access"}
     answer = AnswerEntry(question="mtu", answer=Answer.PARTLY, requirement=None, unmet=(), **texts)
     assert list(format_answers([answer], width, plain)) == expected
 
 
-def test_a_shortened_violation_keeps_what_is_wrong():
-    figure = "all 2 nodes of us-west-1 -> 192.168.126.0/26 (us-east-2-node-1): no route"
-    texts = {"title": "Routes", "figure": figure, "step": ""}
-    answer = AnswerEntry(question="routes", answer=Answer.NO, requirement=None, unmet=(), **texts)
-    assert answer.brief_figure(65) == "all 2 nodes of us-west-1 -> 192.168.126.0/26 ...: no route"
+def test_an_answer_is_never_cut(tmp_path):
+    routes = finished_run(tmp_path, {"NET-ROUTE-008": "long words " * 50}).compliance.answers[0]
+    assert routes.brief_figure(10) == "a node lacks a correct route to remote pods; Calico stand-in"
+
+
+def test_a_first_run_has_one_next_step(tmp_path):
+    compliance = finished_run(tmp_path).compliance
+    rows = [row.model_copy(update={"verdict": Outcome.NOT_TESTED, "reason": row.id}) for row in compliance.requirements]
+    answers = [each.model_copy(update={"unmet": ("ID",), "step": "needs a tier"}) for each in compliance.answers]
+    first = compliance.model_copy(update={"requirements": rows[:14], "answers": answers})
+    assert format_summary(first, "report", "", 120, plain)[-3:-1] == [
+        "Not tested    14 requirements; the report lists what each needs",
+        "Next step     Route exchange: needs a tier",
+    ]
 
 
 def test_a_run_that_passes_has_no_root_cause_and_nothing_to_rerun(tmp_path):
     compliance = finished_run(tmp_path, {"NET-ROUTE-004": "one route reflector"}).compliance
     lines = format_summary(compliance, "report", "meshproof run prod.yaml --rerun-failed", 120, plain)
+    assert compliance.summary.endswith("requirements met, 1 advisory")
     assert "Advisory      one route reflector" in lines
     assert [line for line in lines if line.startswith(("Root cause", "Rerun", "  run again"))] == []
 
