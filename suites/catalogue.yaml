@@ -68,7 +68,7 @@ questions:
       NET-POL-007: an undeclared port is open between database pods
       NET-POL-014: a cluster lacks a policy for the database
       NET-POL-015: policy does not follow new or relabelled pods
-    stand_ins: [calico, cilium, policy]
+    stand_ins: [calico, cilium, network policy]
 
 # The ids of removed requirements, which are never reused.
 reserved:

@@ -310,6 +310,7 @@ def test_single_node_port_is_not_redundant():
     verdict = test_config.test_servers_and_upstreams_are_redundant(lab.plan, broken)
     assert verdict.outcome is VIOLATED
     assert str(first[0]) in verdict.findings[0].observed
+    assert verdict.findings[0].advisory
 
 
 def test_servers_on_one_node_are_not_redundant(lab, plan, dns):
@@ -317,6 +318,7 @@ def test_servers_on_one_node_are_not_redundant(lab, plan, dns):
     broken = change(dns, "servers", lambda server: server.region == c, node=lab.regions[2].nodes[0].name)
     verdict = test_config.test_servers_and_upstreams_are_redundant(plan, broken)
     assert findings(verdict) == [f"cluster {c}: Ready DNS servers only on {lab.regions[2].nodes[0].name}"]
+    assert verdict.findings[0].advisory
 
 
 def test_unrelated_gap_does_not_hide_missing_redundancy(lab, plan, dns):

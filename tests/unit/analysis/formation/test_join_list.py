@@ -125,6 +125,12 @@ def test_missing_stateful_set_is_inconclusive(plan):
     assert test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan)).outcome is Outcome.INCONCLUSIVE
 
 
+@pytest.mark.parametrize(("entries", "advisory"), [(slice(-2), True), (slice(1), False)])
+def test_a_short_list_is_an_advisory_if_it_outlasts_a_region(plan, entries, advisory):
+    verdict = judge(plan, command(",".join(join_list(plan).split(",")[entries]), "us-east-2"))
+    assert [each.advisory for each in verdict.violations] == [advisory]
+
+
 def test_one_node_of_a_region_is_too_few(plan):
     assert judge(plan, command(",".join(join_list(plan).split(",")[:-2]), "us-east-2")).outcome is Outcome.VIOLATED
 

@@ -279,6 +279,13 @@ def test_root_key_without_root_certificate(path, outcome):
     assert test_privileged_keys_are_not_exposed(PLAN, tls).outcome is outcome
 
 
+@pytest.mark.parametrize(("secret", "advisory"), [("root", True), ("node", False)])
+def test_pods_start_without_the_root_client_secret(secret, advisory):
+    tls = conforming_tls()
+    tls = replace(tls, secrets=tuple(each for each in tls.secrets if not each.secret.endswith(secret)))
+    assert {each.advisory for each in test_node_and_client_secrets_exist(PLAN, tls).violations} == {advisory}
+
+
 def test_the_key_must_be_that_of_the_leaf():
     tls = change(
         conforming_tls(), "secrets", lambda entry: entry.entry == "client.root.crt", certificates=(NODES[EAST], ROOT)
