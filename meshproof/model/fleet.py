@@ -264,6 +264,7 @@ class DatabaseAccess:
         password: path of the password file; None with certificate authentication.
         addresses: (region, host, port) of endpoints that the runner can reach. Other regions are reached through their
             probe pods.
+        console_ca_file: path of the CA certificate that is declared for the HTTP port.
     """
 
     user: str
@@ -272,6 +273,7 @@ class DatabaseAccess:
     key: str | None = None
     password: str | None = None
     addresses: tuple[tuple[str, str, int], ...] = ()
+    console_ca_file: str | None = None
 
 
 @dataclass(frozen=True)

@@ -456,6 +456,9 @@ class AccessSettings(Section):
 
     user: UserName = setting("the SQL user", example="root")
     ca_file: FilePath = setting("the database's CA certificate file", example="~/.meshproof/prod/ca.crt")
+    console_ca_file: FilePath | None = setting(
+        "the CA certificate file for the HTTP port, if that has a certificate of its own (ui.crt)", default=None
+    )
     certificate: FilePath | None = setting("the client certificate file", default=None)
     key: FilePath | None = setting("the client key file, readable by its owner only", default=None)
     password_file: FilePath | None = setting(

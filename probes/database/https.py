@@ -1,8 +1,10 @@
-"""Send verified HTTPS requests from inside a region."""
+"""Send HTTPS requests without credentials from inside a region."""
 
+import gzip
 import http.client
 import socket
 import ssl
+import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -57,9 +59,9 @@ def probe_health(
 
 
 def https_get(
-    dialer: Dialer, region: str, host: str, port: int, path: str, ca_file: str, *, within: timedelta
+    dialer: Dialer, region: str, host: str, port: int, path: str, ca_file: str | None, *, within: timedelta
 ) -> HttpsResponse:
-    """GET a path from inside a region, verifying the server against the CA file and `host`.
+    """GET a path from inside a region, verifying the server against the CA file and `host` if there is such a file.
 
     The timeout applies to each socket operation. Failures are returned, not raised.
     """
@@ -68,14 +70,16 @@ def https_get(
     try:
         connection = _ForwardedConnection(host, dialer.forward(region, host, port), _client_context(ca_file), timeout_s)
         with timed(f"{region} GET https://{host}:{port}{path}") as entry:
-            connection.request("GET", path, headers={"Host": f"{host}:{port}", "Connection": "close"})
+            headers = {"Host": f"{host}:{port}", "Connection": "close", "Accept-Encoding": "gzip"}
+            connection.request("GET", path, headers=headers)
             response = connection.getresponse()
-            body = response.read(MAX_BODY_BYTES)
+            is_compressed = response.headers.get("Content-Encoding") == "gzip"
+            body = (gzip.GzipFile(fileobj=response) if is_compressed else response).read(MAX_BODY_BYTES)
             entry.result = str(response.status)
         return HttpsResponse(response.status, body, "", _parse_date(response.headers.get("Date")))
     except TimeoutError:
         return _failure(f"no response within {timeout_s:g} s")
-    except (OSError, http.client.HTTPException) as error:
+    except (OSError, EOFError, zlib.error, http.client.HTTPException) as error:
         message = getattr(error, "verify_message", "") or getattr(error, "strerror", "") or str(error)
         return _failure(dialer.last_error(region, host, port) or message or type(error).__name__)
     finally:
@@ -101,11 +105,14 @@ class _ForwardedConnection(http.client.HTTPSConnection):
 
 
 @lru_cache(maxsize=4)
-def _client_context(ca_file: str) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=ca_file)
+def _client_context(ca_file: str | None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if ca_file is None:
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    else:
+        context.load_verify_locations(ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # like CockroachDB, trust an intermediate CA
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # on from Python 3.13; it rejects certificates that Go accepts
     return context
 
 

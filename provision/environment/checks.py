@@ -89,7 +89,7 @@ def check_key_files(environment: Environment) -> Iterator[Problem]:
         yield from _check_file(("ssh", "known_hosts"), ssh.known_hosts, "ssh")
     if access:
         at: Location = ("database", "access")
-        for key in ("ca_file", "certificate", "key", "password_file"):
+        for key in ("ca_file", "console_ca_file", "certificate", "key", "password_file"):
             secret = key in ("key", "password_file")
             yield from _check_file((*at, key), getattr(access, key), "the SQL client", secret=secret)
 

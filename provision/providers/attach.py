@@ -239,6 +239,7 @@ def database_access(environment: Environment) -> DatabaseAccess | None:
     return DatabaseAccess(
         user=access.user,
         ca_file=str(access.ca_file),
+        console_ca_file=_optional_str(access.console_ca_file),
         certificate=_optional_str(access.certificate),
         key=_optional_str(access.key),
         password=_optional_str(access.password_file),

@@ -84,21 +84,23 @@ requirements:
       observation: >-
         Reads the StatefulSets of the headless Service `database.service` or, without any, its pods. Requests `/health`
         and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every planned pod from its
-        own region, verifying the certificate against the planned CA.
+        own region. CockroachDB's certificate on that port is left to SEC-TLS-002.
       met: >-
         The desired and the Ready pods both equal the region's planned replicas, and every request returns 200. A failed
         first attempt is a remark. So is a setting that can keep CockroachDB from recovering: an ephemeral store,
         a retention policy that deletes volume claims, a grace period under 60 s,
         `OrderedReady` with a readiness probe that needs quorum, or a liveness probe that is strict or needs quorum.
       violated: >-
-        A region has another number of pods, a pod is not Ready, or a request and its repetition return another status,
-        fail TLS verification or get no response.
-      inconclusive: A cluster's StatefulSets or pods could not be listed, or a planned pod was not probed.
+        A region has another number of pods, a pod is not Ready, or a request and its repetition return another status
+        or get no response.
+      inconclusive: >-
+        A cluster's StatefulSets or pods could not be listed, a planned pod was not probed, or an endpoint is absent,
+        has moved or needs a login (3xx, 4xx).
     remedy: >-
       Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
       correct, run `kubectl describe pod` and read the log of the database container. If a pod responds to other pods
       but is not Ready, find the host firewall rule or host policy that blocks the kubelet. If it does not respond,
-      check DNS, network policy and the console certificate (SEC-TLS-002).
+      check DNS, network policy and TLS on the console port (SEC-TLS-002).
     layer: sql  # policy if only the kubelet gets no response
     symptom_of: [database-degraded]
     causes: [database-outage]

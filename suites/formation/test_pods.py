@@ -35,6 +35,9 @@ LENIENT_S = 5
 DRAIN_S = 60
 """The shortest grace period that produces no remark: what CockroachDB's manual has allowed a node to shut down."""
 
+REJECTED_REQUEST = range(300, 500)
+"""HTTP statuses that concern the request, and not the node's health."""
+
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""
 
@@ -68,7 +71,7 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
 
 def _failed_health_checks(database: Database, *, skip_regions: set[str]) -> Iterator[Finding]:
     for response in database.health:
-        if response.status != HTTPStatus.OK and response.region not in skip_regions:
+        if response.status not in (HTTPStatus.OK, *REJECTED_REQUEST) and response.region not in skip_regions:
             yield Finding(
                 PodRef(response.region, response.pod),
                 f"200 at {response.path}",
@@ -87,6 +90,9 @@ def _health_gaps(plan: Plan, database: Database) -> list[Finding]:
     gaps = gap_findings(database.gaps, "health")
     if gaps:
         return gaps
+    for response in database.health:
+        if response.status in REJECTED_REQUEST:
+            gaps.append(Finding(PodRef(response.region, response.pod), f"200 at {response.path}", response.describe()))
     probed = {(response.region, response.pod) for response in database.health}
     for member in planned_members(plan, database.pods):
         if (member.region, member.pod) not in probed:

@@ -36,10 +36,15 @@ requirements:
       observation: >-
         Performs a TLS handshake with every pod's console port from the other regions, and requests `/_status/vars`
         (Patroni's `/metrics`) over plain HTTP from every region.
-      met: Every chain leads to a planned CA, and every plain request is redirected, rejected or disconnected.
-      violated: A chain leads to another CA, the handshake fails without a certificate, or the plain request is served.
-      inconclusive: A TCP connection failed, a plain request got no response, or a region was not probed.
-    remedy: Enable TLS on the console port, with the node certificate or a `ui.crt` from the same CA.
+      met: >-
+        Every chain leads to `database.access.console_ca_file` or else to `ca_file`, and every plain request is
+        redirected, rejected or disconnected. Without `console_ca_file`, a defect of a separate `ui.crt` is a remark.
+      violated: >-
+        A chain leads to another CA, `ui.crt` lacks serverAuth, the handshake fails without a certificate, or the plain
+        request is served.
+      inconclusive: >-
+        A TCP connection failed, a plain request got no response, a region was not probed, or a CA file is unreadable.
+    remedy: Enable TLS on the console port, with the node certificate or a `ui.crt` from the CA declared for it.
     layer: tls
     symptom_of: [database-listener-down]
     causes: [DB-FORM-004]
@@ -74,7 +79,7 @@ requirements:
     method:
       observation: >-
         Reads the certificate in `database.node_secret` and any different one that a pod serves on the SQL port.
-        Performs TLS handshakes with every pod's SQL and console ports from the other regions, verifying the pod's FQDN
+        Performs TLS handshakes with every pod's SQL port from the other regions, verifying the pod's FQDN
         (RFC 6125). Below the tier `secrets`, examines only the served certificates.
       met: >-
         Every certificate is valid for its pods' FQDNs, the names that they advertise, the entries of join lists that

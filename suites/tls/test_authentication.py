@@ -17,6 +17,7 @@ from meshproof.model.facts import (
     PresentedChain,
     Tls,
 )
+from meshproof.model.formatting import grouped, pluralize
 from meshproof.model.measurements import format_values
 
 
@@ -35,9 +36,9 @@ def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
 
 @requirement("SEC-TLS-002")
 def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
-    """Verify that the console port requires TLS and chains to the planned CA."""
+    """Verify that the console port requires TLS, and has a server certificate from the CA declared for it."""
     database = database_of(plan)
-    expected = f"port {database.console_port} requires HTTPS and presents a certificate from the planned CA"
+    expected = f"port {database.console_port} requires HTTPS and presents a certificate from the CA declared for it"
     if not all(client_regions(plan, region.name, database.console_port) for region in plan.regions):
         return not_tested(expected, f"needs port {database.console_port} for the client in policy.allow", opt_in=True)
     handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.CONSOLE]
@@ -47,30 +48,54 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
         if login.accepted is None:
             gaps.append(Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail))
     gaps += _coverage_gaps(plan, tls, {handshake.region for handshake in handshakes})
+    gaps += gap_findings(gap for gap in tls.gaps if "console_cas" in gap.parts)
+    declared = [handshake for handshake in handshakes if tls.console_cas or not _is_separate(tls, handshake)]
     return conclude(
         expected=expected,
         examined=sum(bool(handshake.chain) for handshake in handshakes),
         what="TLS handshakes with the console port",
         measured=format_values(f"{each.version} issued by {each.chain[0].issuer}" for each in handshakes if each.chain),
-        violations=_insecure_consoles(tls, handshakes, plain),
+        violations=_insecure_consoles(tls, declared, plain),
         gaps=gaps,
+        warnings=list(_console_remarks(tls, (each for each in handshakes if each not in declared))),
     )
+
+
+def _is_separate(tls: Tls, handshake: PresentedChain) -> bool:
+    """Return whether a port presents another certificate than a node's, to which `ca_file` applies."""
+    of_nodes = {each.chain[0].fingerprint for each in tls.presented if each.port is DatabasePort.SQL and each.chain}
+    return bool(handshake.chain) and handshake.chain[0].fingerprint not in of_nodes
+
+
+def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
+    """Return why a client rejects the handshake, or "". The name under which browsers reach the port is unknown."""
+    if not handshake.chain:
+        return f"TLS handshake failed: {handshake.detail}" if handshake.verified is False else ""
+    if not handshake.chain[0].server and _is_separate(tls, handshake):
+        return f"the client certificate of {handshake.chain[0].subject}, which lacks serverAuth"
+    if not chains_to(handshake.chain, {ca.key for ca in tls.console_cas or tls.trusted_cas}):
+        return f"certificate issued by an untrusted CA ({handshake.chain[-1].issuer})"
+    return ""
+
+
+def _console_remarks(tls: Tls, handshakes: Iterable[PresentedChain]) -> Iterator[str]:
+    """Describe each defect of a separate certificate once. The database works regardless."""
+    for defect, affected in grouped((_console_defect(tls, each), each) for each in handshakes).items():
+        if not defect:
+            continue
+        advice = "to verify it, set database.access.console_ca_file"
+        if not affected[0].chain[0].server:
+            advice = "browsers and scrapers reject it, so use a server certificate (the operator's httpSecretName)"
+        yield f"ui.crt of {pluralize(len(set(map(_pod, affected))), 'pod')}: {defect}; {advice}"
 
 
 def _insecure_consoles(tls: Tls, handshakes: Iterable[PresentedChain], plain: Iterable[Login]) -> list[Finding]:
     """Return one finding per pod that fails the handshake, has an untrusted certificate or serves plain HTTP."""
-    anchors = {ca.key for ca in tls.trusted_cas}
     violations: dict[tuple[str, str], Finding] = {}
     for handshake in handshakes:
-        if handshake.chain and not chains_to(handshake.chain, anchors):
-            observed = f"certificate issued by an untrusted CA ({handshake.chain[-1].issuer})"
-        elif not handshake.chain and handshake.verified is False:
-            observed = f"TLS handshake failed: {handshake.detail}"
-        else:
-            continue
-        violations[handshake.region, handshake.pod] = Finding(
-            _pod(handshake), "a certificate from the planned CA", observed
-        )
+        if defect := _console_defect(tls, handshake):
+            finding = Finding(_pod(handshake), "a certificate from the planned CA", defect)
+            violations[handshake.region, handshake.pod] = finding
     for login in plain:
         if login.accepted:
             finding = Finding(_pod(login), "no metrics without TLS", f"served over plain HTTP: {login.detail}")

@@ -237,7 +237,7 @@ class CrossRegionRead:
 
 @dataclass(frozen=True)
 class HealthResponse:
-    """The response of a pod's health endpoint, requested from its own region over verified TLS.
+    """The response of a pod's health endpoint, requested from its own region over TLS.
 
     Attributes:
         path: "/health" or "/health?ready=1" (Patroni: "/liveness" or "/readiness").

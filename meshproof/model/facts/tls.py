@@ -177,6 +177,7 @@ class Tls(FactFamily):
         at: the time of observation. Validity is evaluated against it, so that a replay gives the same verdict.
         trusted_cas: the planned CA certificates.
         handshakes_only: the tier allows neither reading Secrets and files nor logins from a probe pod.
+        console_cas: the CA certificates that are declared for the console port.
     """
 
     EXTRA_PARTS = ("other_secrets",)
@@ -189,6 +190,7 @@ class Tls(FactFamily):
     logins: tuple[Login, ...] = ()
     gaps: tuple[Gap, ...] = ()
     handshakes_only: bool = False
+    console_cas: tuple[Certificate, ...] = ()
 
     @property
     def first_expiry(self) -> datetime | None:

@@ -229,7 +229,7 @@ class CockroachDB:
     def _check_health(self, cluster: QueryFunction) -> str:
         if reason := self._check_nodes(cluster):
             return reason
-        counts, gaps = self._counts(cluster)
+        counts, gaps = self._counts(cluster, verify=True)
         if gaps:
             return gaps[0].error
         return unhealthy_ranges(counts, nodes=self._planned_nodes)
@@ -551,12 +551,9 @@ class CockroachDB:
             query(statements.ALLOW_INTERNALS)
         return query
 
-    def _counts(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """Read range counts from the metrics endpoints, falling back to SQL.
-
-        The console port may present a certificate for browsers that the database's CA did not sign.
-        """
-        counts, _, gaps = self._console.metrics(self._members)
+    def _counts(self, query: QueryFunction, *, verify: bool = False) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
+        """Read range counts from the metrics endpoints, falling back to SQL, whose server is always verified."""
+        counts, _, gaps = self._console.metrics(self._members, verify=verify)
         if gaps:
             with ignore_errors("counting ranges", DatabaseError):
                 return statements.read_range_counts(query), []

@@ -71,9 +71,13 @@ def parse_node_id(text: str) -> str:
 
 
 class ConsoleClient:
-    """An HTTPS client for the console port of database pods that verifies them against a CA file."""
+    """An HTTPS client for the console port of database pods.
 
-    def __init__(self, ca_file: str, dialer: Dialer, plan: DatabasePlan) -> None:
+    The port may have a certificate for browsers, of any name and issuer, which SEC-TLS-002 evaluates. Like the kubelet,
+    this client sends no credential and accepts any certificate. `ca_file` verifies the metrics that permit an outage.
+    """
+
+    def __init__(self, ca_file: str | None, dialer: Dialer, plan: DatabasePlan) -> None:
         self._ca_file = ca_file
         self._dialer = dialer
         self._plan = plan
@@ -87,11 +91,11 @@ class ConsoleClient:
         return map_concurrently(lambda member: self._get(member, READY, POLL_TIMEOUT).status, list(members))
 
     def metrics(
-        self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT
+        self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT, *, verify: bool = False
     ) -> tuple[tuple[ReplicationCount, ...], dict[str, Mapping[str, float]], list[Gap]]:
         """Scrape the pods. Return range counts, all metrics by node ID, and gaps."""
         counts, metrics, gaps = [], {}, []
-        for member, reply in map_concurrently(lambda member: self._get(member, METRICS, within), list(members)):
+        for member, reply in self._scrape(members, within, verify=verify):
             if reply.status != OK:
                 gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {reply.error}", ("counts",)))
                 continue
@@ -103,13 +107,17 @@ class ConsoleClient:
         return tuple(counts), metrics, gaps
 
     def metrics_pages(self, members: Iterable[PlannedMember]) -> list[str]:
-        """Return the text of every pod's metrics, or nothing if a request fails."""
-        replies = [
-            reply for _, reply in map_concurrently(lambda each: self._get(each, METRICS, TIMEOUT), list(members))
-        ]
+        """Return the text of every pod's metrics, or nothing if a request or a certificate's verification fails."""
+        replies = [reply for _, reply in self._scrape(members, TIMEOUT, verify=True)]
         complete = all(reply.status == OK for reply in replies)
         return [reply.body.decode("utf-8", "replace") for reply in replies if complete]
 
-    def _get(self, member: PlannedMember, path: str, within: timedelta) -> HttpsResponse:
+    def _scrape(
+        self, members: Iterable[PlannedMember], within: timedelta, *, verify: bool
+    ) -> list[tuple[PlannedMember, HttpsResponse]]:
+        ca_file = self._ca_file if verify else None
+        return map_concurrently(lambda member: self._get(member, METRICS, within, ca_file), list(members))
+
+    def _get(self, member: PlannedMember, path: str, within: timedelta, ca_file: str | None = None) -> HttpsResponse:
         port = self._plan.console_port
-        return https_get(self._dialer, member.region, member.name, port, path, self._ca_file, within=within)
+        return https_get(self._dialer, member.region, member.name, port, path, ca_file, within=within)

@@ -3,8 +3,6 @@
 import time
 from contextlib import closing
 from dataclasses import replace
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
@@ -12,7 +10,6 @@ from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
 from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.tls.secrets import read_ca_bundle
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -68,7 +65,7 @@ def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegi
 
 
 def observe_without_login(clusters: Clusters, tunnels: Tunnels) -> Database:
-    """Collect health and range counts from the HTTP port, trusting the cluster's own CA. Raises ProbeError."""
+    """Collect health and range counts from the HTTP port. Raises ProbeError."""
     from meshproof.probes.database.cockroachdb import adapter, console
     from meshproof.probes.database.postgresql import patroni
 
@@ -76,12 +73,9 @@ def observe_without_login(clusters: Clusters, tunnels: Tunnels) -> Database:
     members.refresh()
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")
     facts = Database(plan.engine, pods=members.pods, gaps=(Gap("", "SQL queries", "needs database.access", parts),))
-    with TemporaryDirectory() as folder:
-        ca_file = Path(folder, "ca.crt")
-        ca_file.write_text(read_ca_bundle(clusters), encoding="ascii")
-        client = console.ConsoleClient(str(ca_file), tunnels, plan)
-        if plan.engine != COCKROACHDB:
-            return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))
-        counts, _, gaps = client.metrics(members)
-        health = client.health(members, console.HEALTH, console.READY)
+    client = console.ConsoleClient(None, tunnels, plan)
+    if plan.engine != COCKROACHDB:
+        return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))
+    counts, _, gaps = client.metrics(members)
+    health = client.health(members, console.HEALTH, console.READY)
     return replace(facts, health=health, counts=counts, gaps=(*facts.gaps, *gaps))

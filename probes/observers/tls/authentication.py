@@ -93,7 +93,11 @@ AuthProbe: TypeAlias = HandshakeProbe | LoginProbe
 
 
 def observe_authentication(
-    clusters: Clusters, probe_set: ProbeSet, members: Sequence[MemberPod], trusted: Sequence[x509.Certificate]
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    members: Sequence[MemberPod],
+    trusted: Sequence[x509.Certificate],
+    console_cas: Sequence[x509.Certificate] = (),
 ) -> tuple[tuple[PresentedChain, ...], tuple[Login, ...], tuple[Gap, ...]]:
     """Run all handshakes and logins from every region. Probe errors become gaps."""
     plan, access = database_of(clusters.fleet.plan), clusters.fleet.database
@@ -138,7 +142,7 @@ def observe_authentication(
             continue
         for probe, result in zip(probes[pod.region], response["targets"], strict=True):
             if isinstance(probe, HandshakeProbe):
-                presented.append(parse_handshake(pod.region, probe, result, trusted))
+                presented.append(parse_handshake(pod.region, probe, result, (*trusted, *console_cas)))
             else:
                 logins.append(parse_login(pod.region, probe, result))
     return tuple(presented), tuple(logins), tuple(gaps)

@@ -6,6 +6,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from cryptography import x509
+
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
@@ -51,23 +53,32 @@ def observe_tls(clusters: Clusters, probe_set: ProbeSet) -> Tls:
             error = f"Service {plan.service_in(region)} has no pods"
             gaps.append(Gap(region, "database pods", error, ("files", "presented", "logins")))
     cas = tuple(describe_certificates(trusted))
+    console_cas = _read_console_cas(access.console_ca_file, gaps) if access and access.console_ca_file else []
+    facts = Tls(at, cas, console_cas=tuple(describe_certificates(console_cas)))
     if Capability.SECRETS not in clusters.fleet.effective_capabilities:
-        presented, logins, login_gaps = observe_authentication(clusters, probe_set, members, trusted)
-        return Tls(at, cas, presented=presented, logins=logins, gaps=(*gaps, *login_gaps), handshakes_only=True)
+        presented, logins, login_gaps = observe_authentication(clusters, probe_set, members, trusted, console_cas)
+        return replace(facts, presented=presented, logins=logins, gaps=(*gaps, *login_gaps), handshakes_only=True)
     with ThreadPoolExecutor(max_workers=2, thread_name_prefix="tls") as pool:
         secrets_future = pool.submit(observe_secrets, clusters, plan, trusted)
         files_future = pool.submit(observe_files, clusters, members)
-        presented, logins, login_gaps = observe_authentication(clusters, probe_set, members, trusted)
+        presented, logins, login_gaps = observe_authentication(clusters, probe_set, members, trusted, console_cas)
         (secrets, secret_gaps), (files, file_gaps) = secrets_future.result(), files_future.result()
-    return Tls(
-        at=at,
-        trusted_cas=cas,
+    return replace(
+        facts,
         secrets=secrets,
         files=mark_ca_keys(files, cas, secrets),
         presented=presented,
         logins=logins,
         gaps=(*gaps, *secret_gaps, *file_gaps, *login_gaps),
     )
+
+
+def _read_console_cas(file: str, gaps: list[Gap]) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(Path(file).read_bytes())
+    except (OSError, ValueError) as error:
+        gaps.append(Gap("", "database.access.console_ca_file", f"{file}: {error}", ("console_cas",)))
+        return []
 
 
 def mark_ca_keys(

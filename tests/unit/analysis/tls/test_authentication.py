@@ -19,10 +19,12 @@ from meshproof.suites.tls.test_authentication import (
 from meshproof.suites.tls.test_certificates import test_node_certificates_have_planned_sans
 from tests.unit.analysis.tls.tls_world import (
     AT,
+    CA,
     EAST,
     NODES,
     OTHER,
     PLAN,
+    ROOT,
     certificate,
     change,
     conforming_tls,
@@ -108,12 +110,34 @@ def test_violation_needs_no_control():
     assert outcome(test_plaintext_is_rejected, tls) is Outcome.VIOLATED
 
 
-def test_console_with_untrusted_ca():
+def test_console_with_node_certificate_of_untrusted_ca():
     foreign = certificate("node", owner="foreign", names=NODES[EAST].names, issuer="another")
-    tls = change(
-        conforming_tls(), "presented", lambda s: console(s) and s.region == EAST, chain=(foreign,), verified=False
-    )
+    tls = change(conforming_tls(), "presented", lambda s: s.region == EAST, chain=(foreign,), verified=False)
     assert outcome(test_console_requires_https, tls) is Outcome.VIOLATED
+    assert outcome(check_names, tls) is Outcome.MET
+
+
+PUBLIC_CA = certificate("public", owner="public", issuer="public", is_ca=True)
+PUBLIC = certificate("console", owner="console", names=("db.example.net",), issuer="public")
+
+
+@pytest.mark.parametrize("handshakes_only", [True, False])
+@pytest.mark.parametrize(
+    ("served", "declared", "expected", "remark"),
+    [
+        (PUBLIC, (), Outcome.MET, "console_ca_file"),
+        (PUBLIC, (PUBLIC_CA,), Outcome.MET, ""),
+        (PUBLIC, (CA,), Outcome.VIOLATED, ""),
+        (replace(PUBLIC, issuer_key=CA.key), (), Outcome.MET, ""),
+        (ROOT, (), Outcome.MET, "ui.crt of 3 pods: the client certificate of root"),
+        (ROOT, (CA,), Outcome.VIOLATED, ""),
+    ],
+)
+def test_separate_console_certificate_is_reported_once(handshakes_only, served, declared, expected, remark):
+    tls = change(conforming_tls(), "presented", console, chain=(served,), verified=False)
+    tls = replace(tls, console_cas=declared, handshakes_only=handshakes_only)
+    verdict = test_console_requires_https(PLAN, tls)
+    assert (verdict.outcome, [remark in each for each in verdict.warnings]) == (expected, [True] * bool(remark))
     assert outcome(check_names, tls) is Outcome.MET
 
 
@@ -132,8 +156,8 @@ def test_unreachable_console_is_inconclusive():
     assert outcome(test_console_requires_https, tls) is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("port", [DatabasePort.SQL, DatabasePort.CONSOLE])
-def test_reports_hostname_mismatch(port):
+def test_reports_hostname_mismatch():
+    port = DatabasePort.SQL
     served = replace(NODES[EAST], names=("localhost", f"cockroachdb-0.{EAST}.svc.cluster.local"))
     where = lambda handshake: handshake.region == EAST and handshake.port is port  # noqa: E731
     tls = change(conforming_tls(), "presented", where, chain=(served,), verified=False)

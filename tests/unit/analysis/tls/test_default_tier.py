@@ -7,6 +7,7 @@ from ipaddress import IPv4Address
 from unittest.mock import Mock
 
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from meshproof.cli.coverage import predict_coverage
 from meshproof.model.facts import DatabasePort, Workloads
@@ -16,6 +17,7 @@ from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls import authentication
+from meshproof.probes.observers.tls.observer import observe_tls
 from meshproof.suites.tls import test_certificates as checks
 from meshproof.suites.tls.test_authentication import test_console_requires_https as check_console
 from tests.topologies import vary
@@ -106,3 +108,26 @@ def test_only_declared_connections_are_made(monkeypatch):
     sent = targets_by_source(monkeypatch, plan)
     assert [(region, target["port"]) for region in sent for target in sent[region]] == [(EAST, 26257)]
     assert check_console(plan, SERVED).outcome is Outcome.NOT_TESTED
+
+
+@pytest.mark.parametrize(("declared", "outcome"), [("ui", "met"), ("db", "violated"), ("absent", "inconclusive")])
+def test_declared_ca_of_the_console(monkeypatch, tmp_path, declared, outcome):
+    cas = {"db": CertificateAuthority(), "ui": CertificateAuthority()}
+    for name, ca in cas.items():
+        (tmp_path / name).write_bytes(ca.certificate.public_bytes(Encoding.PEM))
+
+    def answer(target):
+        pem = cas["ui" if target["port"] == 8080 else "db"].issue("node").certificate
+        return {"outcome": "open", "closed": True, "chain": ["".join(pem.splitlines()[1:-1])]}
+
+    monkeypatch.setattr(authentication, "run_operation", lambda *x, **_: {"targets": map(answer, x[2]["targets"])})
+    access = DatabaseAccess("root", str(tmp_path / "db"), console_ca_file=str(tmp_path / declared))
+    regions, address = policy_world.REGIONS, IPv4Address("192.168.0.5")
+    clusters = Mock(
+        fleet=replace(FLEET, plan=PLAN, database=access),
+        regions=regions,
+        each=lambda pods, _, work: [(pod, work(None, pod)) for pod in pods],
+        observe_regions=lambda *_: {at: [MemberPod(at, at, "db-0", f"db-0.{at}", address, ())] for at in regions},
+    )
+    tls = observe_tls(clusters, Mock(clients=lambda: [Mock(region=region) for region in regions]))
+    assert check_console(PLAN, tls).outcome.value == outcome

@@ -1,5 +1,6 @@
 """Serve the fake CockroachDB cluster over TLS on loopback: an SQL server per region and an HTTP server per pod."""
 
+import gzip
 import ssl
 from contextlib import contextmanager
 from functools import partial
@@ -51,9 +52,13 @@ class ConsoleHandler(BaseHTTPRequestHandler):
     def do_GET(self):
         status, body = self._page(self.path)
         self.send_response(status)
-        self.send_header("Content-Length", str(len(body)))
+        data = body.encode()
+        if "gzip" in self.headers.get("Accept-Encoding", ""):
+            data = gzip.compress(data)
+            self.send_header("Content-Encoding", "gzip")
+        self.send_header("Content-Length", str(len(data)))
         self.end_headers()
-        self.wfile.write(body.encode())
+        self.wfile.write(data)
 
     def log_message(self, *args):
         pass
@@ -106,7 +111,7 @@ def servers(cluster, certificates, monkeypatch):
 
 
 @contextmanager
-def served(cluster, certificates, *, https=True):
+def served(cluster, certificates, *, https=True, console_context=None):
     contexts, *_ = certificates
     ports, running = {}, []
     for region in REGIONS:
@@ -118,7 +123,7 @@ def served(cluster, certificates, *, https=True):
                 ("127.0.0.1", 0), partial(ConsoleHandler, partial(cluster.page, region, ordinal))
             )
             if https:
-                console.socket = contexts[region].wrap_socket(console.socket, server_side=True)
+                console.socket = (console_context or contexts[region]).wrap_socket(console.socket, server_side=True)
             start_server(console)
             running.append(console)
             pod = f"cockroachdb-{ordinal}.cockroachdb.{region}.svc.cluster.local"

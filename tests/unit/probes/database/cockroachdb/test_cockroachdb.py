@@ -4,7 +4,6 @@ import shlex
 import socket
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -385,7 +384,6 @@ def test_randomly_named_pods_without_login(cluster, tls_servers, certificates, p
     pods = [f"cockroachdb-x7k{number}" for number in range(3)]
     dialer = LocalDialer({(host.replace("db-", "db-x7k"), port): local for (host, port), local in tls_servers.items()})
     monkeypatch.setattr(observer, "member_cache", lambda _: MemberCache(plan, lambda _: pods))
-    monkeypatch.setattr(observer, "read_ca_bundle", lambda _: Path(certificates[1].ca_file).read_text())
     for outcome in (Outcome.MET, Outcome.VIOLATED):
         facts = observer.observe_without_login(SimpleNamespace(fleet=SimpleNamespace(plan=plan)), dialer)
         decided = {name: each for name, each in outcomes(plan, facts).items() if each is not Outcome.INCONCLUSIVE}

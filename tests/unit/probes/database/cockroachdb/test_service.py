@@ -1,4 +1,4 @@
-"""The stop condition through the real adapter, also if the HTTP port has a certificate of another CA."""
+"""The stop condition through the real adapter, also if every handshake with the HTTP port fails."""
 
 import ssl
 from contextlib import closing
