@@ -33,6 +33,9 @@ T = TypeVar("T")
 INTERRUPT_INTERVAL_S = 0.5
 """Seconds between checks for Ctrl-C while waiting for the server."""
 
+SERIALIZATION_FAILURE, MAX_ATTEMPTS = "40001", 4
+"""With this SQLSTATE, the server has rolled the statement back, and asks the client to repeat it."""
+
 MAX_MESSAGE_LENGTH = 300
 ADDRESS_PREFIX = re.compile(r"connection to server at .*?, port \d+ failed: ")
 APPLICATION_NAME = "meshproof"
@@ -138,14 +141,25 @@ def _connect(conninfo: str) -> PQGenConn[abc.PGconn]:
 
 
 class SqlSession:
-    """A `DatabaseSession` over psycopg. Not thread-safe. `notices` has the server's since the last operation."""
+    """A `DatabaseSession` over psycopg. Not thread-safe.
+
+    Attributes:
+        notices: the server's since the last operation.
+        setup_errors: the errors of the statements that configure and identify the session, by statement.
+    """
 
     def __init__(self, connection: DeadlineConnection, node: str = "", node_region: str = "") -> None:
         self.node = node
         self.node_region = node_region
         self._connection = connection
         self.notices: list[str] = []
+        self.setup_errors: dict[str, DatabaseError] = {}
         connection.add_notice_handler(self._record_notice)
+
+    @property
+    def closed(self) -> bool:
+        """Whether the connection was closed, as after a timeout."""
+        return self._connection.closed
 
     def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
         """Run one workload operation. Errors are returned, not raised."""
@@ -164,7 +178,7 @@ class SqlSession:
         return self._build_response(None, act in READS, tuple(int(row[0]) for row in cursor) if act in READS else ())
 
     def query(self, text: str, values: tuple[Any, ...] = (), *, within: timedelta) -> Rows:
-        """Run a statement and return its rows, if any.
+        """Run a statement and return its rows, if any. It is repeated after a serialization failure.
 
         Raises:
             DatabaseError: the statement failed or timed out.
@@ -178,6 +192,15 @@ class SqlSession:
 
     def _execute(self, text: str, values: tuple[Any, ...], within: timedelta) -> tuple[list[str], Rows]:
         self._connection.deadline = time.monotonic() + within.total_seconds()
+        for _ in range(MAX_ATTEMPTS - 1):
+            try:
+                return self._execute_once(text, values)
+            except DatabaseError as error:
+                if error.code != SERIALIZATION_FAILURE or self.closed:
+                    raise
+        return self._execute_once(text, values)
+
+    def _execute_once(self, text: str, values: tuple[Any, ...]) -> tuple[list[str], Rows]:
         statement = " ".join(_LITERAL.sub("?", text).split())
         with timed(f"SQL on {self.node or 'a new session'} `{statement}`", change=statement.startswith(_DDL)) as entry:
             try:

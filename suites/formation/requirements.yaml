@@ -318,8 +318,10 @@ requirements:
         Logs in at `database.public_service` from a probe pod of the same region, or at the region's entry in
         `database.access.addresses` from the runner.
       met: A database node serves the session in every region. A node of another region produces a remark.
-      violated: The connection or the first queries fail in a region.
-      inconclusive: A region was not probed, its tunnel failed, or the server refused the login or is throttled.
+      violated: The connection or all the first queries fail in a region.
+      inconclusive: >-
+        A region was not probed, its tunnel failed, or the server refused the login, is throttled or knows none of the
+        queries.
     remedy: >-
       Check `database.public_service` and `database.access` in the environment file. If the file is correct, inspect the
       Service's EndpointSlices and the log of a backend pod.

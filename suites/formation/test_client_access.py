@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from meshproof import Finding, ObjectRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
-from meshproof.analysis.formation.refusals import explain_refusal
+from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.model.facts import (
     CrossRegionRead,
     Database,
@@ -31,7 +31,7 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
     )
     for gateway in (gateway for gateway in gateways if not gateway.node):
         subject, expected = ObjectRef(gateway.region, gateway.endpoint), "an SQL connection"
-        if refusal := explain_refusal(gateway.detail, gateway.code):
+        if refusal := explain_rejection(gateway.detail, gateway.code):
             gaps.append(Finding(subject, expected, refusal))
         else:
             cause = _NO_SESSION if gateway.code else _NO_ANSWER
@@ -86,7 +86,7 @@ def _check_clients(region: str, gateways: Sequence[Gateway], *, has_gaps: bool) 
     for operation, outcomes in results.items():
         if True in outcomes:
             continue
-        if refusal := explain_refusal(detail, code):
+        if refusal := explain_rejection(detail, code):
             found.gaps.append(Finding(subject, f"successful {operation}", refusal))
         elif False in outcomes:
             found.violations.append(Finding(subject, f"successful {operation}", detail or f"all {operation} failed"))
@@ -104,7 +104,7 @@ def _check_cross_region_read(subject: str, read: CrossRegionRead) -> Findings:
     elif read.seen is None:
         reason = "not attempted"
         if read.detail:
-            reason = explain_refusal(read.detail, read.code) or read.detail
+            reason = explain_rejection(read.detail, read.code) or read.detail
         found.gaps.append(Finding(subject, "a completed write and read", reason))
     return found
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, requirement
-from meshproof.analysis.formation.refusals import explain_refusal
+from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -574,7 +574,7 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
             continue
         subject = "written in " + RegionRef(read.written_in) + ", read in " + RegionRef(read.read_in)
         error = read.detail or "the row is missing or differs"
-        if refusal := explain_refusal(error, read.code):
+        if refusal := explain_rejection(error, read.code):
             gaps.append(Finding(subject, "an intact large row", refusal))
         elif not read.seen and (read.written_in, read.read_in) not in controls:
             gaps.append(Finding(subject, "an intact large row", f"{error}; the small control row also failed"))

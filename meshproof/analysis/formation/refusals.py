@@ -15,6 +15,9 @@ _REASONS = {
 }
 """By SQLSTATE or its first characters (PostgreSQL manual, appendix A; CockroachDB adds class XXC)."""
 
+MISMATCHES = ("42", "22", "0A", "3D", "3F")
+"""The SQLSTATE classes of a statement whose syntax, values or names the server does not know."""
+
 
 def with_sqlstate(message: str, code: str) -> str:
     """Append "(SQLSTATE 28P01)" to an error message, unless it has that already or there is no code."""
@@ -28,6 +31,13 @@ def explain_refusal(message: str, code: str) -> str:
     if code and THROTTLED in message:
         reason = "the cluster is throttled: install a licence, or allow its telemetry"
     return f"{reason}: {with_sqlstate(message, code)}" if reason else ""
+
+
+def explain_rejection(message: str, code: str) -> str:
+    """Like `explain_refusal`, but also for a mismatch. A statement that worked before an outage is no mismatch."""
+    if (refusal := explain_refusal(message, code)) or not code.startswith(MISMATCHES):
+        return refusal
+    return f"meshproof's statement does not match this server (see `meshproof doctor`): {with_sqlstate(message, code)}"
 
 
 def deciding_code(codes: Iterable[str]) -> str:

@@ -1,7 +1,7 @@
 """Open SQL sessions to CockroachDB from every region and collect the cluster's status."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -12,12 +12,13 @@ from typing import Any, TypeVar
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
-from meshproof.analysis.formation.refusals import THROTTLED, explain_refusal
+from meshproof.analysis.formation.refusals import MISMATCHES, THROTTLED, explain_rejection
 from meshproof.analysis.survival.headroom import unhealthy_ranges
 from meshproof.analysis.survival.impact import primary_regions
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     COCKROACHDB,
+    CrossRegionRead,
     DatabaseNode,
     Gap,
     Gateway,
@@ -41,11 +42,10 @@ from meshproof.probes.database.cockroachdb.rebalancing import (
     await_stable_placement,
     is_rebalancing,
 )
-from meshproof.probes.database.cockroachdb.statements import QueryFunction, locality_tier, parse_release
+from meshproof.probes.database.cockroachdb.statements import QueryFunction, locality_tier, read_release, read_scalar
 from meshproof.probes.database.interface import DatabaseError, Dialer, EngineTimings, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from meshproof.probes.database.workload import LEDGER_INDEX, TABLES
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ CANCEL_MARGIN = timedelta(seconds=5)
 """The client waits this much longer than the server's statement timeout, because its own would close the session."""
 
 DDL_TIMEOUT = timedelta(minutes=1)
-"""Changing a database's regions is a schema change job that involves every node."""
+"""Changing a database's regions is a schema change job that involves every node. `query_timeout` can extend it."""
 
 CONNECT_TIMEOUT = timedelta(seconds=10)
 HOST_TIMEOUT = timedelta(seconds=3)
@@ -104,6 +104,7 @@ class CockroachDB:
         self._members = members
         self._planned_nodes = sum(map(self._plan.replicas_in, self._regions))
         self._dialer = dialer
+        self._ddl_timeout = max(DDL_TIMEOUT, self._plan.query_timeout)
         self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
         self._health_sessions = ExitStack()
         self._health_query: QueryFunction | None = None
@@ -114,13 +115,16 @@ class CockroachDB:
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> SqlSession:
         """Connect to the region's public Service, falling back to pods of other regions or, with `local`, its own."""
-        return self._connect(region, self.database, within, local=local)
+        return self._connect(region, self.database, within, local=local, strict=True)
 
     def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> CanarySession:
         """Connect to the canary's database as `connect` does."""
         return CanarySession(self._connect(region, canary.database, within, local=False), canary.query, within)
 
-    def _connect(self, region: str, database: str, within: timedelta, *, local: bool) -> SqlSession:
+    def _connect(
+        self, region: str, database: str, within: timedelta, *, local: bool, strict: bool = False
+    ) -> SqlSession:
+        """With `strict`, the session's setup must succeed: a history needs current reads from known nodes."""
         deadline = time.monotonic() + within.total_seconds()
         errors: list[SessionError] = []
         for host in self._hosts(region, local=local):
@@ -132,21 +136,24 @@ class CockroachDB:
             except SessionError as error:
                 errors.append(error)
                 continue
-            if not local or session.node_region == region:
+            if strict and session.setup_errors:
+                errors += (SessionError(f"{host}: {each}", each.code) for each in session.setup_errors.values())
+            elif not local or session.node_region == region:
                 return session
-            session.close()  # a global Service or a load balancer
-            errors.append(SessionError(f"{host}: served by node {session.node}, whose locality is not {region}"))
+            else:  # a global Service or a load balancer
+                errors.append(SessionError(f"{host}: served by node {session.node}, whose locality is not {region}"))
+            session.close()
         raise errors[0]
 
     def prepare(self, *, indexed: bool = False) -> str:
         """Recreate the workload database, give each table a range of its own, and wait for up-replication."""
         goal_error, remarks = self._recreate_database(), []
         with closing(self._any_session(self.database)) as session:
-            for table in (*TABLES, LEDGER_INDEX) if indexed else TABLES:
-                session.query(table, within=DDL_TIMEOUT)
+            for table in statements.create_tables(indexed=indexed):
+                session.query(table, within=self._ddl_timeout)
             try:
                 for table in TABLE_OPERATIONS:
-                    session.query(statements.split_at_start(table), within=DDL_TIMEOUT)
+                    session.query(statements.split_at_start(table), within=self._ddl_timeout)
             except DatabaseError as error:
                 remarks.append(f"the workload's tables may share a range: {error}")
             if goal_error:
@@ -184,7 +191,7 @@ class CockroachDB:
     def drop(self, name: str) -> None:
         """Drop a temporary database of this run."""
         with closing(self._any_session(self._plan.login_database)) as session:
-            session.query(f"DROP DATABASE IF EXISTS {name} CASCADE", within=DDL_TIMEOUT)
+            session.query(f"DROP DATABASE IF EXISTS {name} CASCADE", within=self._ddl_timeout)
         temporary.dropped(name)
 
     def close(self) -> None:
@@ -215,7 +222,7 @@ class CockroachDB:
         """Return the open session if its node still answers, or else a new one. Raises DatabaseError."""
         if self._health_query:
             try:
-                _release(self._health_query)
+                self._health_query(statements.VERSION)
             except DatabaseError:
                 self._close_health_session()
         if not self._health_query:
@@ -249,7 +256,10 @@ class CockroachDB:
         """
         nodes: tuple[DatabaseNode, ...] = ()
         with ignore_errors("reading the node states", DatabaseError):
-            nodes = statements.read_nodes(query, datetime.now(UTC))
+            try:
+                nodes = statements.read_nodes(query, datetime.now(UTC), strict=True)
+            except statements.ResultError as error:
+                return str(error)
         replies = self._console.readiness(self._members)
         ready = sum(status == console.OK for _, status in replies)
         known = [node.live for node in nodes if node.live is not None]
@@ -351,10 +361,9 @@ class CockroachDB:
         with ExitStack() as stack:
             try:
                 query, cluster = stack.enter_context(self._status())
-                version = _release(query)
             except DatabaseError as error:
                 parts = (*STATUS_PARTS, *WRITE_PARTS)
-                gaps.append(Gap("", "the database", explain_refusal(str(error), error.code) or str(error), parts))
+                gaps.append(Gap("", "the database", explain_rejection(str(error), error.code) or str(error), parts))
                 return replace(facts, gaps=tuple(gaps))
             if gaps:
                 counts, gaps = self._counts(cluster)
@@ -379,7 +388,7 @@ class CockroachDB:
             nodes = collect("nodes", lambda: statements.read_nodes(cluster, datetime.now(UTC)), empty)
             facts = replace(
                 facts,
-                version=version,
+                version=collect("version", lambda: read_release(query), ""),
                 counts=counts,
                 regions=collect("regions", lambda: statements.read_regions(query, nodes), empty),
                 nodes=tuple(replace(x, clock_offset=offsets.get(x.name, status.offsets.get(x.name))) for x in nodes),
@@ -402,10 +411,12 @@ class CockroachDB:
         try:
             with closing(self._session(region, host, self._plan.login_database, CONNECT_TIMEOUT)) as session:
                 query = self._status_query(session)
-                version, cluster = _release(query), ""
+                version = cluster = ""
+                with ignore_errors("reading the version", DatabaseError):
+                    version = read_release(query)
                 with ignore_errors("reading the cluster ID", DatabaseError):
-                    cluster = _query_scalar(query, "SELECT crdb_internal.cluster_id()")
-                return Gateway(region, endpoint, session.node, session.node_region, cluster, version)
+                    cluster = read_scalar(query, statements.CLUSTER_ID)
+                return Gateway(region, endpoint, session.node or "unidentified", session.node_region, cluster, version)
         except DatabaseError as error:
             return Gateway(
                 region, endpoint, "", "", "", "", read=False, written=False, detail=str(error), code=error.code
@@ -423,7 +434,7 @@ class CockroachDB:
             goal_error = self._recreate_database()
             with closing(self._any_session(self.database)) as session:
                 for table, columns in rows.TABLES.items():
-                    session.query(f"CREATE TABLE {table} ({columns})", within=QUERY_TIMEOUT)
+                    session.query(f"CREATE TABLE {table} ({columns})", within=self._ddl_timeout)
             for region in self._regions:
                 try:
                     sessions[region] = connect(region)
@@ -445,23 +456,25 @@ class CockroachDB:
 
         def with_results(gateway: Gateway) -> Gateway:
             region = gateway.region
-            reads = [item.seen for item in small if item.read_in == region and item.written_in not in errors]
-            read = any(seen is not None for seen in reads) if reads else gateway.read
+            reads = [item for item in small if item.read_in == region and item.written_in not in errors]
+            read = any(item.seen is not None for item in reads) if reads else gateway.read
             if failure := errors.get(region):
                 gateway = gateway.with_error(str(failure), failure.code)
+            elif reads and not read:
+                gateway = gateway.with_error(reads[0].detail, reads[0].code)
             return replace(gateway, read=read, written=region not in errors)
 
         return replace(
             facts,
             gateways=tuple(map(with_results, facts.gateways)),
-            cross_region_reads=small,
+            cross_region_reads=tuple(_allow_for_follower_reads(each, sessions) for each in small),
             large_rows=large,
-            accepts_region_goal=not goal_error,
+            accepts_region_goal=None if goal_error and goal_error.code not in REGION_GOAL_ERRORS else not goal_error,
             licence_notices=tuple(dict.fromkeys(text for text in notices if "throttl" in text.lower())),
         )
 
-    def _recreate_database(self) -> str:
-        """Recreate the workload database. Return the error that rejected SURVIVE REGION FAILURE, or ""."""
+    def _recreate_database(self) -> DatabaseError | None:
+        """Recreate the workload database. Return the error that rejected SURVIVE REGION FAILURE, if any."""
         drop = f"DROP DATABASE IF EXISTS {self.database} CASCADE"
         with closing(self._any_session(self._plan.login_database)) as session:
             _drop_abandoned(session)
@@ -473,18 +486,18 @@ class CockroachDB:
                 f"ALTER DATABASE {self.database} SURVIVE REGION FAILURE",
             )
             try:
-                session.query(drop, within=DDL_TIMEOUT)
+                session.query(drop, within=self._ddl_timeout)
                 for statement in goal:
                     with temporary.creating(self.database):
-                        session.query(statement, within=DDL_TIMEOUT)
+                        session.query(statement, within=self._ddl_timeout)
             except DatabaseError as error:
-                if error.code not in REGION_GOAL_ERRORS or THROTTLED in str(error):
+                if not error.code.startswith((*REGION_GOAL_ERRORS, *MISMATCHES)) or THROTTLED in str(error):
                     raise
-                session.query(drop, within=DDL_TIMEOUT)
+                session.query(drop, within=self._ddl_timeout)
                 with temporary.creating(self.database):
-                    session.query(f"CREATE DATABASE {self.database}", within=DDL_TIMEOUT)
-                return str(error)
-        return ""
+                    session.query(f"CREATE DATABASE {self.database}", within=self._ddl_timeout)
+                return error
+        return None
 
     def _session(self, region: str, host: str, database: str, within: timedelta, **options: str) -> SqlSession:
         port, deadline = self._plan.sql_port, time.monotonic() + within.total_seconds()
@@ -496,10 +509,7 @@ class CockroachDB:
             reason, code = self._dialer.last_error(region, host, port), getattr(error, "code", "")
             raise SessionError(f"{host}: {reason}" if reason and not code else str(error), code) from error
         try:
-            session.query(statements.DISABLE_FOLLOWER_READS, within=timedelta(seconds=deadline - time.monotonic()))
-            [(session.node,)] = session.query("SHOW node_id", within=timedelta(seconds=deadline - time.monotonic()))
-            [(locality,)] = session.query("SHOW LOCALITY", within=timedelta(seconds=deadline - time.monotonic()))
-            session.node_region = locality_tier(locality, "region")
+            _set_up(session, deadline)
         except DatabaseError as error:
             session.close()
             raise SessionError(f"{host}: {error}", error.code) from error
@@ -546,7 +556,8 @@ class CockroachDB:
         """Return a query function with access to crdb_internal, if release and privileges permit."""
         timeout = timeout or self._plan.query_timeout
         query = partial(session.records, within=timeout + CANCEL_MARGIN)
-        query(f"SET statement_timeout = '{timeout.total_seconds():g}s'")
+        with ignore_errors("setting the statement timeout", DatabaseError):  # the client's own still applies
+            query(statements.set_timeout(timeout))
         with ignore_errors("allowing internal tables", DatabaseError):  # the setting exists from v25.4
             query(statements.ALLOW_INTERNALS)
         return query
@@ -558,6 +569,32 @@ class CockroachDB:
             with ignore_errors("counting ranges", DatabaseError):
                 return statements.read_range_counts(query), []
         return counts, gaps
+
+
+def _set_up(session: SqlSession, deadline: float) -> None:
+    """Configure a session and identify its node. Raises DatabaseError if it breaks, or if no statement works."""
+    setup = (statements.DISABLE_FOLLOWER_READS, statements.NODE_ID, statements.LOCALITY)
+    values: dict[str, str] = {}
+    for statement in setup:
+        query = partial(session.records, within=timedelta(seconds=deadline - time.monotonic()))
+        try:
+            if statement == statements.DISABLE_FOLLOWER_READS:
+                query(statement)
+            else:
+                values[statement] = read_scalar(query, statement)
+        except DatabaseError as error:
+            session.setup_errors[statement] = error
+            if session.closed or len(session.setup_errors) == len(setup):
+                raise
+    session.node = values.get(statements.NODE_ID, "")
+    session.node_region = locality_tier(values.get(statements.LOCALITY), "region")
+
+
+def _allow_for_follower_reads(read: CrossRegionRead, sessions: Mapping[str, SqlSession]) -> CrossRegionRead:
+    """A missing row proves nothing on a session that may read from the past."""
+    if read.seen is False and (error := sessions[read.read_in].setup_errors.get(statements.DISABLE_FOLLOWER_READS)):
+        return replace(read, seen=None, detail=f"follower reads could not be disabled: {error}", code=error.code)
+    return read
 
 
 def _drop_abandoned(session: SqlSession) -> None:
@@ -589,13 +626,3 @@ def _stable_placement(
 
 def _count_unhealthy_ranges(counts: Iterable[ReplicationCount]) -> int:
     return sum((count.underreplicated or 0) + (count.unavailable or 0) for count in counts)
-
-
-def _release(query: QueryFunction) -> str:
-    return parse_release(_query_scalar(query, "SELECT version()"))
-
-
-def _query_scalar(query: QueryFunction, statement: str) -> str:
-    [row] = query(statement)
-    [value] = row.values()
-    return str(value)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from meshproof.model.facts import NodeLoad
 from meshproof.probes.database.cockroachdb.console import parse_node_id, parse_series
-from meshproof.probes.database.cockroachdb.statements import LIVENESS, QueryFunction
+from meshproof.probes.database.cockroachdb.statements import QueryFunction, parsing, read_liveness
 from meshproof.probes.database.interface import DatabaseError
 
 CPU = (
@@ -29,11 +29,12 @@ class Usage(NamedTuple):
 
 def read_live_nodes(query: QueryFunction) -> list[str]:
     """Return the IDs of the live nodes. Raises DatabaseError unless each of them is an active member."""
-    live = [row for row in query(LIVENESS) if row["live"] is True and row["membership"] != "decommissioned"]
-    for row in live:
-        if row["membership"] != "active":
-            raise DatabaseError(f"the membership of node {row['node_id']} is {row['membership']}, not active")
-    return [str(row["node_id"]) for row in live]
+    records = read_liveness(query)
+    live = {node: x.membership for node, x in records.items() if x.live and x.membership != "decommissioned"}
+    for node, membership in live.items():
+        if membership != "active":
+            raise DatabaseError(f"the membership of node {node} is {membership}, not active")
+    return list(map(str, live))
 
 
 def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
@@ -46,6 +47,7 @@ def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
     return usage
 
 
+@parsing("the query for CPU and disk usage")
 def read_usage(query: QueryFunction) -> dict[str, Usage]:
     """Return the usage by node ID, from the metrics that the nodes persist every 10 s. Raises DatabaseError."""
     stores = query(DISKS)

@@ -13,16 +13,19 @@ from functools import cached_property
 from itertools import chain, repeat
 from typing import Any, TypeAlias
 
+from meshproof.analysis.formation.refusals import MISMATCHES
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import Placement, Replica
 from meshproof.model.formatting import grouped
 from meshproof.probes.database.cockroachdb.statements import (
+    IS_SUPERUSER,
     NO_PRIVILEGE,
     STORES,
-    UNSUPPORTED,
     QueryFunction,
     Rows,
     locality_tier,
+    parsing,
+    read_scalar,
 )
 from meshproof.probes.database.interface import DatabaseError
 
@@ -48,10 +51,8 @@ _COLUMNS = {"start_key", "database_name", "table_name", "replicas", "replica_loc
 MAX_TABLES = 50
 """For more tables than this, one listing of the cluster replaces a statement for each."""
 
-_UNKNOWN_FORM = ("42601", "42703", "42P01", "42803", "42883", UNSUPPORTED)
-"""Syntax error; undefined column or table; grouping error; undefined function."""
-
-_NO_DATABASE = "3D000"
+_TRY_ANOTHER_FORM = (*MISMATCHES, "XX000", "53200")
+"""The last two are an internal error, as of the query planner, and an exhausted memory budget."""
 
 _LIVENESS_KEY = re.compile(r"/System/NodeLiveness(?!Max)")
 _USER_TABLE_KEY = re.compile(r"(/Tenant/\d+)?/Table/([5-9]\d|\d{3,})")
@@ -85,6 +86,7 @@ class RangeReader:
         self._query = query
         self._cluster = cluster or query
 
+    @parsing("SHOW RANGES")
     def read_all(self) -> tuple[Ranges, bool]:
         """Return every range, and whether the node liveness range is among them."""
         rows = _list_cluster(self._query)
@@ -95,15 +97,14 @@ class RangeReader:
         sees_all = False
         # Other users get no names for tables on which they have no privilege.
         with ignore_errors("reading is_superuser", DatabaseError):
-            sees_all = (
-                any(map(_is_nameless, rows + system_rows)) and "on" in self._query("SHOW is_superuser")[0].values()
-            )
+            sees_all = any(map(_is_nameless, rows + system_rows)) and read_scalar(self._query, IS_SUPERUSER) == "on"
         if sees_all and not any(row["database_name"] for row in rows):  # every table would count as dropped
             raise DatabaseError("the list of ranges names no database")
         ranges = _parse_ranges(system_rows, self._nodes, sees_all=sees_all)
         ranges |= _parse_ranges(rows, self._nodes, sees_all=sees_all)
         return ranges, any(_LIVENESS_KEY.match(row["start_key"]) for row in rows + system_rows)
 
+    @parsing("SHOW RANGES")
     def read_again(self, known: Ranges, ids: Collection[int]) -> Ranges:
         """Return the current state of some ranges, and of others in their tables. A range that was merged is absent."""
         tables = {known[each].table for each in ids}
@@ -111,7 +112,7 @@ class RangeReader:
             try:
                 return self._read_tables(known, sorted(tables))
             except DatabaseError as error:
-                if error.code not in (*_UNKNOWN_FORM, _NO_DATABASE, NO_PRIVILEGE):
+                if not error.code.startswith(_TRY_ANOTHER_FORM):
                     raise
         return self.read_all()[0]
 
@@ -155,6 +156,7 @@ def to_placements(ranges: Ranges) -> tuple[Placement, ...]:
     return tuple(units)
 
 
+@parsing("SHOW RANGES")
 def read_database_placement(query: QueryFunction, database: str) -> tuple[Placement, ...]:
     """Return the ranges of the workload's database, with store IDs for nodes."""
     rows = query(f"SHOW RANGES FROM DATABASE {database}")
@@ -163,6 +165,7 @@ def read_database_placement(query: QueryFunction, database: str) -> tuple[Placem
     return to_placements(_parse_ranges(named, {}))
 
 
+@parsing("SHOW RANGES")
 def read_lease_regions(query: QueryFunction, database: str) -> tuple[str, ...]:
     """Return the leaseholder's region for each range of a database."""
     statement = f"SHOW RANGES FROM DATABASE {database}"
@@ -171,13 +174,15 @@ def read_lease_regions(query: QueryFunction, database: str) -> tuple[str, ...]:
 
 
 def _first_supported(query: QueryFunction, *forms: str) -> Rows:
-    for statement in forms[:-1]:
+    errors = []
+    for statement in forms:
         try:
             return query(statement)
         except DatabaseError as error:
-            if error.code not in _UNKNOWN_FORM:
+            if error.code == NO_PRIVILEGE or not error.code.startswith(_TRY_ANOTHER_FORM):
                 raise
-    return query(forms[-1])
+            errors.append(error)
+    raise errors[0]  # on a current release, the older forms fail only for their age
 
 
 def _list_cluster(query: QueryFunction) -> list[Mapping[str, Any]]:
@@ -224,7 +229,9 @@ def _parse_range(rows: Rows, nodes: Mapping[int, str], *, sees_all: bool) -> Ran
 def _replicas(row: Mapping[str, Any], nodes: Mapping[int, str]) -> tuple[Replica, ...]:
     """`replica_localities` is parallel to `replicas`; the voters have a different order."""
     localities = dict(zip(row["replicas"] or (), chain(row["replica_localities"] or (), repeat(None)), strict=False))
-    voters = set(map(int, row["voters"].split(",")) if row.get("voters") else row.get("voting_replicas") or ())
+    voters = set(map(int, row["voters"].split(",")) if row.get("voters") else row["voting_replicas"])
+    if not voters & localities.keys():  # no range is without voters, so the columns were misread
+        raise ValueError("no voter")
     return tuple(
         Replica(nodes.get(store, f"store {store}"), locality_tier(locality, "region"), store in voters)
         for store, locality in sorted(localities.items())

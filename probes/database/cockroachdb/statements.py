@@ -6,11 +6,12 @@ Any column may be NULL, for example for a node that has left gossip.
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from meshproof.model.facts import (
     DatabaseNode,
@@ -20,6 +21,9 @@ from meshproof.model.facts import (
     ZoneConfiguration,
 )
 from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.workload import TABLES
+
+T = TypeVar("T")
 
 Rows: TypeAlias = Sequence[Mapping[str, Any]]
 QueryFunction: TypeAlias = Callable[[str], Rows]
@@ -29,6 +33,8 @@ ALLOW_INTERNALS = "SET allow_unsafe_internals = on"
 DISABLE_FOLLOWER_READS = "SET default_transaction_use_follower_reads = off"
 """Follower reads, which are several seconds stale, may be the default for the cluster or the user."""
 
+NODE_ID, LOCALITY = "SHOW node_id", "SHOW LOCALITY"
+VERSION, CLUSTER_ID, IS_SUPERUSER = "SELECT version()", "SELECT crdb_internal.cluster_id()", "SHOW is_superuser"
 CLUSTER_REGIONS = "SHOW REGIONS FROM CLUSTER"
 DATABASES = "SHOW DATABASES"
 ZONES = "SHOW ALL ZONE CONFIGURATIONS"
@@ -77,23 +83,67 @@ class ClusterStatus:
     offsets: Mapping[str, float] = field(default_factory=dict)
 
 
+class Liveness(NamedTuple):
+    """A node's liveness record. `membership` is "active", "decommissioning" or "decommissioned"."""
+
+    live: bool
+    membership: str
+
+
+class ResultError(DatabaseError):
+    """A result has other columns, types or rows than expected."""
+
+
+@contextmanager
+def parsing(source: str) -> Iterator[None]:
+    """Convert the exceptions of code that reads rows to ResultError. Also a decorator."""
+    try:
+        yield
+    except KeyError as error:
+        raise ResultError(f"the result of {source} has no column {error}") from None
+    except (TypeError, ValueError, AttributeError, IndexError) as error:  # their text may quote the user's data
+        raise ResultError(f"the result of {source} has an unexpected format ({type(error).__name__})") from None
+
+
+def read_scalar(query: QueryFunction, statement: str) -> str:
+    """Return the only value of a result; "" for NULL."""
+    with parsing(statement):
+        [row] = query(statement)
+        [value] = row.values()
+    return "" if value is None else str(value)
+
+
+def set_timeout(timeout: timedelta) -> str:
+    """Return the statement that limits the server's time for each later one."""
+    return f"SET statement_timeout = '{timeout.total_seconds():g}s'"
+
+
+def create_tables(*, indexed: bool) -> tuple[str, str]:
+    """Return the workload's schema. From v26 a new table is `schema_locked`, which can prevent CREATE INDEX."""
+    ledger, register = TABLES
+    return f"{ledger.removesuffix(')')}, INDEX (name, entry))" if indexed else ledger, register
+
+
 def split_at_start(table: str) -> str:
     """Return the statement that starts a range before a workload table's first row. Adjacent tables share ranges."""
     lowest = "00000000-0000-0000-0000-000000000000" if table == "ledger" else ""
-    return f"ALTER TABLE {table} SPLIT AT VALUES ('{lowest}') WITH EXPIRATION now() + INTERVAL '1 day'"
+    expiry = (datetime.now(UTC) + timedelta(days=1)).isoformat(" ", "seconds")  # the manual shows only constants
+    return f"ALTER TABLE {table} SPLIT AT VALUES ('{lowest}') WITH EXPIRATION '{expiry}'"
 
 
 def read_regions(query: QueryFunction, nodes: Iterable[DatabaseNode]) -> tuple[str, ...]:
-    """Return the sorted regions of the cluster. The statement may need the admin role; without it, `nodes` tell."""
+    """Return the sorted regions of the cluster. The statement may need the admin role; if it fails, `nodes` tell."""
     try:
-        return tuple(sorted(str(row["region"]) for row in query(CLUSTER_REGIONS)))
-    except DatabaseError as error:
+        with parsing(CLUSTER_REGIONS):
+            return tuple(sorted(_column(row, "region", str) for row in query(CLUSTER_REGIONS)))
+    except DatabaseError:
         regions = {node.region for node in nodes}
-        if error.code != NO_PRIVILEGE or not regions or "" in regions:
+        if not regions or "" in regions:
             raise
         return tuple(sorted(regions))
 
 
+@parsing(DATABASES)
 def read_goals(query: QueryFunction) -> tuple[SurvivalGoal, ...]:
     """Return the survival goal of every database."""
     return tuple(
@@ -107,25 +157,46 @@ def read_goals(query: QueryFunction) -> tuple[SurvivalGoal, ...]:
     )
 
 
+@parsing(ZONES)
 def read_zones(query: QueryFunction) -> tuple[ZoneConfiguration, ...]:
     """Return the zone configurations, except those of partitions, which are often named after their values."""
     rows = (row for row in query(ZONES) if not str(row["target"]).startswith("PARTITION "))
     return tuple(ZoneConfiguration(str(row["target"]), str(row["raw_config_sql"] or "")) for row in rows)
 
 
-def read_nodes(query: QueryFunction, now: datetime) -> tuple[DatabaseNode, ...]:
+@parsing("kv_node_liveness")
+def read_liveness(query: QueryFunction) -> dict[int, Liveness]:
+    """Return the liveness records by node ID."""
+    return {
+        _column(row, "node_id", int): Liveness(_column(row, "live", bool), _column(row, "membership", str))
+        for row in query(LIVENESS)
+    }
+
+
+def _column(row: Mapping[str, Any], name: str, kind: type[T]) -> T:
+    """Return a value that must not be mistaken for another if it is NULL or has a different type."""
+    if not isinstance(value := row[name], kind):
+        raise TypeError(name)
+    return value
+
+
+@parsing("gossip_nodes")
+def read_nodes(query: QueryFunction, now: datetime, *, strict: bool = False) -> tuple[DatabaseNode, ...]:
     """Return all nodes that are not decommissioned.
 
     Liveness comes from the KV liveness records, because gossip can be stale by minutes. It is unknown without them.
+    With `strict`, malformed records raise ResultError instead.
     """
     try:
-        liveness = {row["node_id"]: row for row in query(LIVENESS)}
-    except DatabaseError:
+        liveness = read_liveness(query)
+    except DatabaseError as error:
+        if strict and isinstance(error, ResultError):
+            raise
         liveness = {}
     members = []
     for row in query(NODES):
         record = liveness.get(row["node_id"])
-        if record is not None and record["membership"] == "decommissioned":
+        if record is not None and record.membership == "decommissioned":
             continue
         started = row["started_at"]
         members.append(
@@ -134,21 +205,22 @@ def read_nodes(query: QueryFunction, now: datetime) -> tuple[DatabaseNode, ...]:
                 region=locality_tier(row["locality"], "region"),
                 locality=row["locality"] or "",
                 advertised=row["advertise_address"] or "",
-                live=None if record is None else bool(record["live"]),
+                live=None if record is None else record.live,
                 version=row["build_tag"] or "",
                 uptime=(now - started.replace(tzinfo=UTC)).total_seconds() if started else None,
-                decommissioning=record is not None and record["membership"] == "decommissioning",
+                decommissioning=record is not None and record.membership == "decommissioning",
             )
         )
     missing = sorted(
         node_id
         for node_id, record in liveness.items()
-        if record["membership"] == "active" and str(node_id) not in {node.name for node in members}
+        if record.membership == "active" and str(node_id) not in {node.name for node in members}
     )
-    members += [DatabaseNode(str(node_id), "", "", "", bool(liveness[node_id]["live"]), "") for node_id in missing]
+    members += [DatabaseNode(str(node_id), "", "", "", liveness[node_id].live, "") for node_id in missing]
     return tuple(sorted(members, key=lambda node: int(node.name)))
 
 
+@parsing("kv_node_status")
 def read_status(query: QueryFunction) -> ClusterStatus:
     """Return inter-node connections, clock offsets and the smallest --max-offset."""
     links, max_offsets = [], [DEFAULT_MAXIMUM_OFFSET_S]
@@ -166,10 +238,13 @@ def read_status(query: QueryFunction) -> ClusterStatus:
             # An entry without latency means that recent heartbeats failed. No entry means that none was sent.
             healthy = None if activity is None else bool(latency)
             links.append(NodeLink(source, target, healthy, float(latency) / 1e9 if latency else None))
+    if not any(link.healthy for link in links):  # the query needed some connection, so the format has changed
+        links = [replace(link, healthy=None) for link in links]
     offsets = {str(row["node_id"]): row["clock_offset"] / 1e9 for row in rows if row["clock_offset"] is not None}
     return ClusterStatus(tuple(links), min(max_offsets[1:], default=max_offsets[0]), offsets)
 
 
+@parsing("kv_store_status")
 def read_range_counts(query: QueryFunction) -> tuple[ReplicationCount, ...]:
     """Return each node's last persisted gauges. Those of a dead node are as old as its death."""
     return tuple(
@@ -196,8 +271,9 @@ def _json(value: Any) -> Any:
     return json.loads(value) if isinstance(value, str) else value or {}
 
 
-def parse_release(version: str) -> str:
+def read_release(query: QueryFunction) -> str:
     """Return the tag ("v25.2.3") in the result of `SELECT version()`. Raises DatabaseError for another product."""
+    version = read_scalar(query, VERSION)
     match = _VERSION.search(version)
     if match is None or "cockroachdb" not in version.lower():
         raise DatabaseError(f"not a CockroachDB version: {version}")

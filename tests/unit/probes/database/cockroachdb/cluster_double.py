@@ -188,6 +188,7 @@ class ClusterDouble:
             client.rows.execute("PRAGMA synchronous = OFF")
         text = re.sub(r" DEFAULT gen_random_uuid\(\)", "", text).replace("$", "?")
         text = text.replace("id uuid PRIMARY KEY, name", "id INTEGER PRIMARY KEY, name")
+        text = re.sub(r", INDEX \(.*?\)", "", text)
         values = [int(each) if each is not None and re.fullmatch(r"-?\d+", each) else each for each in arguments]
         try:
             cursor = client.rows.execute(text, values)

@@ -417,7 +417,7 @@ class TestAnswersOfTheServer:
         ],
     )
     def test_refused_session_is_inconclusive(self, cluster, database, plan, login, first_statement, advice):
-        cluster.login_error, cluster.errors = login, {"SET": first_statement} if first_statement else {}
+        cluster.login_error, cluster.errors = login, {"": first_statement} if first_statement else {}
         facts = database.observe()
         assert Outcome.VIOLATED not in outcomes(plan, facts).values()
         for name in ("DB-FORM-011", "DB-FORM-018"):

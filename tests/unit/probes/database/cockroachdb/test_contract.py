@@ -74,7 +74,7 @@ def test_healthy_cluster_meets_all_requirements(database, plan):
 
 
 def test_everything_that_an_outage_needs(database, plan):
-    assert database.prepare() == ""
+    assert database.prepare(indexed=True) == ""
     assert database.primary_region() in REGIONS
     with database._status() as (query, _):
         assert count_ranges(ranges.read_database_placement(query, database.database)) >= len(TABLE_OPERATIONS)
