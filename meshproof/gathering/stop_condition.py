@@ -31,7 +31,7 @@ from meshproof.probes.database.interface import (
     OperationResponse,
 )
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.database.workload import ADMIN_DATABASE
+from meshproof.probes.database.workload import ADMIN_DATABASE, CATALOG_QUERY
 from meshproof.probes.observers.formation.workloads import sample_pods
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -50,9 +50,6 @@ WINDOW = timedelta(minutes=10)
 
 MAX_CRASHES = 1
 """One crash may be a coincidence."""
-
-CATALOG_QUERY = "SELECT count(*) FROM pg_catalog.pg_database"
-"""The built-in canary. It needs no privilege and, unlike SELECT 1, reads replicated data."""
 
 
 @dataclass(frozen=True)

@@ -26,7 +26,7 @@ from meshproof.model.facts.operation import MISMATCH, READS, TIMED_OUT, Operatio
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.formatting import pluralize
 from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
-from meshproof.probes.database.workload import STATEMENTS, Rows, bind
+from meshproof.probes.database.workload import READ_ONLY, STATEMENTS, Rows, bind
 
 T = TypeVar("T")
 
@@ -281,7 +281,7 @@ class CanarySession:
         # Without a limit on the server, each abandoned query would keep running there.
         limit = f"SET statement_timeout = '{within.total_seconds():g}s'"
         try:
-            for statement in ("SET default_transaction_read_only = on", limit):
+            for statement in (READ_ONLY, limit):
                 session.query(statement, within=within)
         except DatabaseError as error:
             session.close()

@@ -11,6 +11,11 @@ from meshproof.model.facts.operation import OperationType
 ADMIN_DATABASE = "postgres"
 """Exists by default in both engines."""
 
+CATALOG_QUERY = "SELECT count(*) FROM pg_catalog.pg_database"
+"""The built-in canary. It needs no privilege and, unlike SELECT 1, reads replicated data."""
+
+READ_ONLY = "SET default_transaction_read_only = on"
+
 LEDGER_INDEX = "CREATE INDEX ON ledger (name, entry)"
 TABLES = (
     "CREATE TABLE ledger (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text NOT NULL, entry bigint NOT NULL)",

@@ -1,4 +1,4 @@
-"""`meshproof doctor`: check the prerequisites of a run and predict its coverage, without changing anything."""
+"""`meshproof doctor`: check the prerequisites of a run and predict its coverage, without a lasting change."""
 
 import json
 import shlex
@@ -11,13 +11,16 @@ from pathlib import Path
 
 import click
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.cli.coverage import policy_limits, predict_coverage, tier_coverage
 from meshproof.cli.output import StatusLine, json_option
 from meshproof.gathering.dry_run import Diagnostic, check_admission
+from meshproof.gathering.on_demand import check_database
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
+from meshproof.model.facts import COCKROACHDB
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
@@ -54,6 +57,7 @@ _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
+@click.option("--no-database", is_flag=True, help="Do not try CockroachDB's statements, so that no pod is created.")
 @click.option("--disruption", is_flag=True, help="Assume `run --allow-disruption`. Nothing is disrupted.")
 @click.option("--outages", type=click.Choice(["needed", "all"]), default="needed", help="As for `run`.")
 @click.option("--outage", metavar="NAME", multiple=True, help="Check the permissions for only this outage.")
@@ -61,12 +65,20 @@ _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 @click.option("-v", "--verbose", is_flag=True, help="List the ids of the requirements, and why some do not apply.")
 @json_option
 def doctor(
-    file: Path, disruption: bool, outages: str, outage: tuple[str, ...], level: str, verbose: bool, as_json: bool
+    *,
+    file: Path,
+    no_database: bool,
+    disruption: bool,
+    outages: str,
+    outage: tuple[str, ...],
+    level: str,
+    verbose: bool,
+    as_json: bool,
 ) -> int:
-    """Check API access, RBAC, pod admission and network policy, and show what a run of FILE would test.
+    """Check API access, RBAC, pod admission, network policy and SQL, and show what a run of FILE would test.
 
-    Nothing is changed. Exits with 4 if a prerequisite is missing, otherwise with the gate's code for a run that
-    finds no violation.
+    Only the probe pods that read from CockroachDB are created, and deleted again. Exits with 4 if a prerequisite is
+    missing, otherwise with the gate's code for a run that finds no violation.
     """
     with StatusLine(str(file)) as status:
         status.stage("checking the clusters")
@@ -76,12 +88,15 @@ def doctor(
             fleet = OutageSelection(names=outage).restrict(provider.allow_disruption(fleet, fleet.plan.name))
         with closing(Clusters(fleet, "doctor")) as clusters:
             diagnostics, limits = _examine(clusters, shlex.quote(str(file)))
+        if not no_database and _can_query(fleet) and not _has_error(diagnostics):
+            status.stage("trying the database's statements")
+            diagnostics["CockroachDB"] = check_database(fleet, verbose=verbose)
     results = predict_coverage(fleet, all_outages=outages == "all", limits=limits)
     tiers = tier_coverage(fleet, all_outages=outages == "all")
     gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
     if local := list(_check_file(environment, fleet, gate)):
         diagnostics[str(file)] = local
-    failed = any(each.level == "error" for group in diagnostics.values() for each in group)
+    failed = _has_error(diagnostics)
     answers = predict_answers(results, fleet.plan)
     if as_json:
         added = [{"name": str(tier), "grants": tier.grants, "adds": ids} for tier, ids in tiers.items()]
@@ -92,6 +107,15 @@ def doctor(
         click.echo("\n".join([*_format_diagnostics(diagnostics), *_format_tiers(tiers, fleet.tier)]))
         click.echo("\n".join([*_format_coverage(gate, verbose), _summary(gate, failed)]))
     return ProvisionError.exit_code if failed else gate.exit_code
+
+
+def _has_error(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> bool:
+    return any(each.level == "error" for group in diagnostics.values() for each in group)
+
+
+def _can_query(fleet: Fleet) -> bool:
+    has_login = fleet.database is not None and database_of(fleet.plan).engine == COCKROACHDB
+    return has_login and Capability.PROBE_PODS in fleet.effective_capabilities
 
 
 def connect_existing(environment: Environment) -> Fleet:

@@ -2,8 +2,7 @@
 
 import secrets
 import signal
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -13,20 +12,18 @@ import click
 
 from meshproof.analysis.flows import FlowEvaluator
 from meshproof.cli.commands.doctor import connect_existing
-from meshproof.gathering.live import journal_probes
+from meshproof.gathering.on_demand import probe_pods
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.catalogue import missing_capability_verdict
 from meshproof.model.fleet import Capability
 from meshproof.model.flows import DeclaredFlow
-from meshproof.model.formatting import NodeKey, escape_controls
+from meshproof.model.formatting import escape_controls
 from meshproof.model.values import LAST_PORT
 from meshproof.model.verdict import Outcome, worst_outcome
 from meshproof.probes.observers.flows import FlowProber
 from meshproof.probes.observers.policy.objects import read_policies
-from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.policy_checks import check_declared_flow
 from meshproof.provision.errors import ProvisionError
@@ -62,7 +59,7 @@ def probe(file: Path, source: str, target: str, expect: Literal["open", "closed"
         raise ProvisionError(f"probe {verdict.observed}", where=str(file))
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the pods are deleted
     try:
-        with closing(Clusters(fleet, f"probe-{secrets.token_hex(3)}")) as clusters, _probe_pods(clusters) as probes_on:
+        with closing(Clusters(fleet, f"probe-{secrets.token_hex(3)}")) as clusters, probe_pods(clusters) as probes_on:
             flows = FlowProber(clusters, probes_on).run(settle=timedelta(0))
             verdicts = list(FlowEvaluator(fleet.plan, flows, policies := read_policies(clusters)).verdicts(flow))
     except ProbeError as error:
@@ -73,23 +70,3 @@ def probe(file: Path, source: str, target: str, expect: Literal["open", "closed"
         result = each.outcome.value if expect else _OBSERVATIONS.get(each.outcome, each.outcome.value)
         click.echo(escape_controls(redact(f"{each.region}: {result}: {each.observed}")))
     return _EXIT_CODES[worst_outcome(each.outcome for each in verdicts)]
-
-
-@contextmanager
-def _probe_pods(clusters: Clusters) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
-    """Yield a function that starts probe pods on further nodes, and returns all that run."""
-    probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", (), created_namespaces=clusters.regions)
-
-    def probes_on(nodes: set[NodeKey]) -> ProbeSet:
-        nonlocal probes
-        if missing := nodes - {(pod.region, pod.node) for pod in probes.pods}:
-            added = deploy.wait_ready(clusters, deploy.create_probe_pods(clusters, only=missing))
-            probes = replace(added, pods=(*probes.pods, *added.pods))
-        return probes
-
-    journal = journal_probes(clusters.fleet, clusters.run_id)
-    try:
-        yield probes_on
-    finally:
-        deploy.remove(clusters, probes)
-        journal.path.unlink(missing_ok=True)

@@ -34,9 +34,14 @@ from meshproof.model.fleet import DatabaseAccess, Fleet
 from meshproof.model.plan import Canary, DatabasePlan
 from meshproof.polling import poll
 from meshproof.probes.database import rows, temporary
-from meshproof.probes.database.cockroachdb import console, load, rebalancing, statements
+from meshproof.probes.database.cockroachdb import compatibility, console, load, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
-from meshproof.probes.database.cockroachdb.ranges import RangeReader, read_database_placement, read_lease_regions
+from meshproof.probes.database.cockroachdb.ranges import (
+    NO_LIVENESS,
+    RangeReader,
+    read_database_placement,
+    read_lease_regions,
+)
 from meshproof.probes.database.cockroachdb.rebalancing import (
     METRICS_TIMEOUT,
     await_stable_placement,
@@ -77,8 +82,6 @@ REPLICATION_TIMEOUT = timedelta(minutes=5)
 STATUS_PARTS = ("regions", "nodes", "links", "placement", "goals", "zones", "maximum_offset")
 WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region_goal")
 """The fact fields that need an SQL session, and those that also need a temporary database."""
-
-_NO_LIVENESS = "the liveness range is not listed; in a virtual cluster, the login must also be valid in the system one"
 
 LIMITS = EngineTimings(failover=timedelta(seconds=30), settle=timedelta(minutes=15))
 """Reported failover times are 3 to 20 s, depending on release and failure mode."""
@@ -404,6 +407,26 @@ class CockroachDB:
             )
         return self._probe_reads_and_writes(replace(facts, gaps=tuple(gaps)))
 
+    def try_reads(self) -> tuple[list[compatibility.Attempt], list[str]]:
+        """Try each login, endpoint and read-only statement. Return the results and `read_grants`. Raises ProbeError."""
+        self._members.refresh()
+        attempts = [
+            compatibility.Attempt(f"login from {gateway.region}", "all SQL", gateway.detail, required=True)
+            for gateway in map(self._gateway, self._regions)
+        ]
+        attempts += compatibility.try_endpoints(self._console, list(self._members))
+        database = self._plan.login_database
+        try:
+            with self._status() as (query, cluster):
+                # These come first, because a timeout closes the session.
+                grants = compatibility.read_grants(query, self._access.user, (database, *self._plan.must_survive))
+                attempts += compatibility.try_queries(query, cluster)
+                attempts += compatibility.try_ranges(query, cluster, database)
+                attempts += compatibility.try_settings(query, self._plan.query_timeout)
+        except SessionError as error:
+            return [*attempts, compatibility.Attempt("a session in any region", "the statements", str(error))], []
+        return attempts, grants
+
     def _gateway(self, region: str) -> Gateway:
         host = self._service_hosts[region]
         addresses = {name: f"{address}:{port}" for name, address, port in self._access.addresses}
@@ -619,7 +642,7 @@ def _stable_placement(
     reader = RangeReader(query, cluster)
     ranges, complete = reader.read_all()
     if not complete:
-        gaps.append(Gap("", "the system ranges", _NO_LIVENESS, ("placement",)))
+        gaps.append(Gap("", "the system ranges", NO_LIVENESS, ("placement",)))
     units, waited = await_stable_placement(reader, ranges, wanted)
     return tuple(map(renamed, units)) if workload else units, waited
 

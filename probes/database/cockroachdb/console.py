@@ -26,6 +26,7 @@ _GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes"}
 CLOCK_OFFSET = "clock_offset_meannanos"
 LICENCE = "seconds_until_enterprise_license_expiry"
 NODE_ID = "node_id"
+EXPECTED_METRICS = (*(metric for name, metric in _GAUGES.items() if name != "quiescent"), CLOCK_OFFSET)
 
 OK = 200
 TIMEOUT = timedelta(seconds=15)

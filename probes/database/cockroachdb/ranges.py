@@ -48,6 +48,8 @@ OLD_RANGES = (
 
 _COLUMNS = {"start_key", "database_name", "table_name", "replicas", "replica_localities", "learner_replicas"}
 
+NO_LIVENESS = "the liveness range is not listed; in a virtual cluster, the login must also be valid in the system one"
+
 MAX_TABLES = 50
 """For more tables than this, one listing of the cluster replaces a statement for each."""
 
@@ -104,19 +106,20 @@ class RangeReader:
         ranges |= _parse_ranges(rows, self._nodes, sees_all=sees_all)
         return ranges, any(_LIVENESS_KEY.match(row["start_key"]) for row in rows + system_rows)
 
-    @parsing("SHOW RANGES")
     def read_again(self, known: Ranges, ids: Collection[int]) -> Ranges:
         """Return the current state of some ranges, and of others in their tables. A range that was merged is absent."""
         tables = {known[each].table for each in ids}
         if all(tables) and len(tables) <= MAX_TABLES:
             try:
-                return self._read_tables(known, sorted(tables))
+                return self.read_tables(known, sorted(tables))
             except DatabaseError as error:
                 if not error.code.startswith(_TRY_ANOTHER_FORM):
                     raise
         return self.read_all()[0]
 
-    def _read_tables(self, known: Ranges, tables: Iterable[str]) -> Ranges:
+    @parsing("SHOW RANGES")
+    def read_tables(self, known: Ranges, tables: Iterable[str]) -> Ranges:
+        """Return the current ranges of some tables of `known`."""
         ranges: Ranges = {}
         for table in tables:
             source = f"[SHOW RANGES FROM TABLE {table}]"
@@ -240,10 +243,11 @@ def _replicas(row: Mapping[str, Any], nodes: Mapping[int, str]) -> tuple[Replica
 
 def _table_name(row: Mapping[str, Any]) -> str:
     parts = [row.get(column) or "" for column in ("database_name", "schema_name", "table_name")]
-    return ".".join(map(_quote, parts)) if all(parts) else ""
+    return ".".join(map(quote, parts)) if all(parts) else ""
 
 
-def _quote(identifier: str) -> str:
+def quote(identifier: str) -> str:
+    """Quote an SQL identifier."""
     return '"{}"'.format(identifier.replace('"', '""'))
 
 
@@ -260,7 +264,7 @@ def _owner(row: Mapping[str, Any]) -> str:
     if start.startswith("/Meta"):
         return "meta"
     if database:
-        database = _quote(database) if re.search(r'[."/]', database) else database
+        database = quote(database) if re.search(r'[."/]', database) else database
         return f"{database}.{row['table_name']}" if row.get("table_name") else str(database)
     return "system" if start.startswith(_SYSTEM_KEYS) else start
 

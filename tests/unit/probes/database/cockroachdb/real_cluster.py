@@ -6,6 +6,7 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
 from meshproof.polling import poll
+from meshproof.probes.database.cockroachdb.compatibility import grants
 from meshproof.provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS
 from tests.unit.probes.database.cockroachdb.conftest import NODE_USAGES, VERIFIER, adapter, login
@@ -15,10 +16,8 @@ START_TIMEOUT = timedelta(minutes=10)
 SETUP = (
     f'CREATE DATABASE shop PRIMARY REGION "{REGIONS[0]}" REGIONS "{REGIONS[1]}", "{REGIONS[2]}" SURVIVE REGION FAILURE',
     "CREATE TABLE shop.orders (id INT8 PRIMARY KEY)",
-    f"CREATE USER {VERIFIER} WITH CREATEDB",
-    f"GRANT SYSTEM VIEWCLUSTERMETADATA, VIEWCLUSTERSETTING TO {VERIFIER}",
-    f"GRANT CONNECT, ZONECONFIG ON DATABASE shop, defaultdb, postgres TO {VERIFIER}",
-    f"GRANT SELECT, ZONECONFIG ON TABLE shop.orders TO {VERIFIER}",
+    f"CREATE USER {VERIFIER}",
+    *grants(VERIFIER, ("shop", "defaultdb", "postgres")),
 )
 
 

@@ -114,3 +114,8 @@ def test_the_server_groups_ranges_and_lists_one_table(database):
         assert own <= reader.read_again(listed, own).keys()
     if ranges.OLD_RANGES not in sent:
         assert [text for text in sent if ranges.RANGES in text] == [ranges.GROUPED_RANGES]
+
+
+def test_every_read_works(database):
+    attempts, _ = database.try_reads()
+    assert [each for each in attempts if each.error] == []

@@ -1,0 +1,72 @@
+"""Probes outside a run: a few pods that are deleted at once, and a first contact with the database through them."""
+
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+
+from meshproof.gathering.dry_run import Diagnostic
+from meshproof.gathering.live import journal_probes
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.redaction import redact
+from meshproof.model.fleet import Fleet
+from meshproof.model.formatting import NodeKey, escape_controls
+from meshproof.probes.database.factory import member_cache
+from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.probe_pods import ProbeSet
+
+
+@contextmanager
+def probe_pods(clusters: Clusters) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
+    """Yield a function that starts probe pods on further nodes, and returns all that run."""
+    probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", (), created_namespaces=clusters.regions)
+
+    def probes_on(nodes: set[NodeKey]) -> ProbeSet:
+        nonlocal probes
+        if missing := nodes - {(pod.region, pod.node) for pod in probes.pods}:
+            added = deploy.wait_ready(clusters, deploy.create_probe_pods(clusters, only=missing))
+            probes = replace(added, pods=(*probes.pods, *added.pods))
+        return probes
+
+    journal = journal_probes(clusters.fleet, clusters.run_id)
+    try:
+        yield probes_on
+    finally:
+        deploy.remove(clusters, probes)
+        journal.path.unlink(missing_ok=True)
+
+
+def check_database(fleet: Fleet, *, verbose: bool) -> list[Diagnostic]:
+    """Try CockroachDB's read-only statements and endpoints from one node of each region. Needs `fleet.database`."""
+    found: list[Diagnostic] = []
+    try:
+        with (
+            closing(Clusters(fleet, f"doctor-{secrets.token_hex(3)}")) as clusters,
+            probe_pods(clusters) as probes_on,
+            closing(Tunnels(clusters, probes_on({(region, "") for region in clusters.regions}))) as tunnels,
+        ):
+            found += _try_reads(clusters, tunnels, verbose=verbose)
+    except ProbeError as error:
+        found.append(Diagnostic("error", f"probe pods: {error}"))
+    return [replace(each, text="\n".join(map(escape_controls, redact(each.text).split("\n")))) for each in found]
+
+
+def _try_reads(clusters: Clusters, tunnels: Tunnels, *, verbose: bool) -> Iterator[Diagnostic]:
+    from meshproof.probes.database.cockroachdb.adapter import CockroachDB  # psycopg is slow to load
+
+    tunnels.start()
+    attempts, grants = CockroachDB(clusters.fleet, tunnels, member_cache(clusters)).try_reads()
+    if failure := tunnels.failure():  # its errors would be attributed to the database
+        raise ProbeError(failure)
+    for each in attempts:
+        name = f"{each.name} ({', '.join(each.columns)})" if each.columns and (verbose or each.error) else each.name
+        if each.error:
+            yield Diagnostic("error" if each.required else "warning", f"{name}, for {each.purpose}: {each.error}")
+        else:
+            yield Diagnostic("ok", name)
+    if grants:
+        heading = "the user is not an admin, and needs these privileges; CREATEDB was not tried:"
+        text = "\n  ".join([heading, *(f"{statement};" for statement in grants)])
+        yield Diagnostic("warning" if any(each.error for each in attempts) else "ok", text)

@@ -1,0 +1,144 @@
+"""Try the adapter's read-only statements and endpoints one by one, and name the privileges that they need."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
+from meshproof.logs import ignore_errors
+from meshproof.model.formatting import format_list
+from meshproof.probes.database import temporary
+from meshproof.probes.database.cockroachdb import console, load, ranges, statements
+from meshproof.probes.database.cockroachdb.statements import QueryFunction, Rows, read_scalar
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.workload import CATALOG_QUERY, READ_ONLY
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """The result of one statement or endpoint.
+
+    Attributes:
+        purpose: what a run needs it for.
+        error: "" if it works.
+        columns: the names in its result, if that has a row.
+        required: no run can pass without it.
+    """
+
+    name: str
+    purpose: str
+    error: str = ""
+    columns: tuple[str, ...] = ()
+    required: bool = False
+
+
+def try_endpoints(client: console.ConsoleClient, members: Sequence[PlannedMember]) -> Iterator[Attempt]:
+    """Request each endpoint of every pod, and yield its first failure."""
+    for path in (console.HEALTH, console.READY):
+        failed = (each for each in client.health(members, path) if each.status != console.OK)
+        errors = (f"{each.region}/{each.pod}: {each.describe()}" for each in failed)
+        yield Attempt(f"GET {path}", "the pods' health", next(errors, ""))
+    _, metrics, gaps = client.metrics(members)
+    absent = [name for name in console.EXPECTED_METRICS if any(name not in each for each in metrics.values())]
+    error = f"no metric {format_list(absent)}" if absent else ""
+    yield Attempt(f"GET {console.METRICS}", "range counts and clock offsets", gaps[0].error if gaps else error)
+
+
+def try_settings(query: QueryFunction, timeout: timedelta) -> Iterator[Attempt]:
+    """Change the settings of a session. That for crdb_internal exists only where its tables need it."""
+    for statement, purpose in (
+        (READ_ONLY, "canaries and the stop condition"),
+        (statements.set_timeout(timeout), "canaries and the stop condition"),
+        (statements.DISABLE_FOLLOWER_READS, "consistent reads and outages"),
+    ):
+        yield _attempt(query, statement, purpose)
+
+
+def try_queries(query: QueryFunction, cluster: QueryFunction) -> Iterator[Attempt]:
+    """Run and parse each query as a run does. For the arguments, see `RangeReader`."""
+    for statement, purpose in (
+        (statements.NODE_ID, "outages"),
+        (statements.LOCALITY, "outages"),
+        (statements.CLUSTER_ID, "the cluster's identity"),
+        (statements.IS_SUPERUSER, "ignoring dropped tables"),
+        (CATALOG_QUERY, "the stop condition"),
+    ):
+        yield _attempt(query, statement, purpose, partial(read_scalar, statement=statement))
+    yield _attempt(query, statements.VERSION, "the version in reports", statements.read_release)
+    yield _attempt(query, statements.DATABASES, "survival goals", statements.read_goals)
+    yield _attempt(query, statements.ZONES, "the causes of unsafe placement", statements.read_zones)
+    regions, nodes = partial(statements.read_regions, nodes=()), partial(statements.read_nodes, now=datetime.now(UTC))
+    yield _attempt(query, statements.CLUSTER_REGIONS, "regions, if gossip_nodes fails", regions)
+    yield _attempt(cluster, "crdb_internal.gossip_nodes", "membership, localities and outages", nodes)
+    yield _attempt(cluster, "crdb_internal.kv_node_liveness", "liveness and outages", statements.read_liveness)
+    yield _attempt(cluster, "crdb_internal.kv_node_status", "connections and clock offsets", statements.read_status)
+    without_metrics = f"outages, if {console.METRICS} fails or is not verified"
+    yield _attempt(cluster, "crdb_internal.kv_store_status", without_metrics, statements.read_range_counts)
+    yield _attempt(cluster, "CPU and disk usage in crdb_internal", without_metrics, load.read_usage)
+
+
+def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> Iterator[Attempt]:
+    """List the ranges of the cluster, of one table and of `database`. DETAILS is too costly for the user's data."""
+    listed: ranges.Ranges = {}
+
+    def read_all(recorded: QueryFunction) -> None:
+        found, complete = ranges.RangeReader(recorded, None if cluster is query else cluster).read_all()
+        listed.update(found)
+        if not complete:
+            raise DatabaseError(ranges.NO_LIVENESS)
+
+    yield _attempt(query, ranges.RANGES, "replica placement and outages", read_all)
+    if table := next((state.table for state in listed.values() if state.table), ""):
+        yield _attempt(
+            query,
+            "SHOW RANGES FROM TABLE",
+            "following ranges that move",
+            lambda recorded: ranges.RangeReader(recorded, cluster).read_tables(listed, [table]),
+        )
+    read = partial(ranges.read_database_placement, database=ranges.quote(database))
+    yield _attempt(query, "SHOW RANGES FROM DATABASE", "the workload of outages", read)
+
+
+def _attempt(
+    query: QueryFunction, name: str, purpose: str, read: Callable[[QueryFunction], object] | None = None
+) -> Attempt:
+    """Call `read`, or else run the statement `name`. Of several results, the widest is the one that it is about."""
+    columns: list[tuple[str, ...]] = [()]
+
+    def recorded(statement: str) -> Rows:
+        columns.append(())
+        rows = query(statement)
+        columns[-1] = tuple(rows[0]) if rows else ()
+        return rows
+
+    try:
+        _ = read(recorded) if read else query(name)
+    except DatabaseError as error:
+        return Attempt(name, purpose, str(error), columns[-1])
+    return Attempt(name, purpose, columns=max(columns, key=len))
+
+
+def read_grants(query: QueryFunction, user: str, declared: Iterable[str]) -> list[str]:
+    """Return `grants` for the declared databases and those that the user can see; nothing for an admin."""
+    with ignore_errors("reading is_superuser", DatabaseError):
+        if user == "root" or read_scalar(query, statements.IS_SUPERUSER) == "on":
+            return []
+    databases = set(declared) - {WORKLOADS_DATABASE}
+    with ignore_errors("listing the databases", DatabaseError):
+        databases.update(goal.database for goal in statements.read_goals(query))
+    return grants(user, sorted(name for name in databases if name != "system" and not temporary.is_temporary(name)))
+
+
+def grants(user: str, databases: Sequence[str]) -> list[str]:
+    """Return the statements that give a user the privileges for a run. None lets it read a row of those databases.
+
+    Source: https://www.cockroachlabs.com/docs/stable/security-reference/authorization.
+    """
+    role, names = ranges.quote(user), list(map(ranges.quote, databases))
+    return [
+        f"ALTER ROLE {role} WITH CREATEDB",
+        f"GRANT SYSTEM VIEWCLUSTERMETADATA TO {role}",
+        f"GRANT CONNECT, ZONECONFIG ON DATABASE {', '.join(names)} TO {role}",
+        *(f"GRANT ZONECONFIG ON ALL TABLES IN SCHEMA {name}.public TO {role}" for name in names),
+    ]
