@@ -214,8 +214,8 @@ requirements:
     method:
       observation: >-
         Computes the longest cache lifetime of each remote zone's records from the `ttl` and `cache` settings of both
-        clusters, including `serve_stale`. Deletes the first database pod of the first region and polls its name from
-        the other regions.
+        clusters, including `denial`, `keepttl` and `serve_stale`. Deletes the first database pod of the first region
+        and polls its name from the other regions.
       met: >-
         The cache lifetime, and the time until every observer resolves the new IP, are within `budgets.dns_change`. A
         pod that keeps its IP produces a remark.
@@ -223,7 +223,7 @@ requirements:
       inconclusive: A configuration could not be read, the name did not resolve before the deletion, or polling failed.
     remedy: >-
       Lower `cache` in the forwarding server blocks, for example to `cache 10`, and `ttl` in the kubernetes plugin.
-      Remove `serve_stale` or use its `verify` mode.
+      Lower `denial` too, and remove `keepttl` and `serve_stale`.
     layer: dns
     symptom_of: [slow-convergence, dns-failure]
     causes: [DB-SURV-004, DB-SURV-006, DB-SURV-007]

@@ -11,6 +11,7 @@ from meshproof.analysis.dns.coredns import (
     Forward,
     QueryHandling,
     ZoneForward,
+    kept_ttl,
     kubernetes_ttl,
     max_cache_seconds,
     trace_query,
@@ -428,7 +429,9 @@ def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
             continue
         name = rule.hops[-1].name
         ttl = kubernetes_ttl(corefiles[other.name], name)
-        remote_s, *local = _cache_lifetimes((trace_query(corefiles[other.name], name), *reversed(rule.hops)), ttl)
+        hops = (trace_query(corefiles[other.name], name), *reversed(rule.hops))
+        # While a pod is replaced its name is denied, with the same TTL in the SOA record.
+        remote_s, *local = max((list(_cache_lifetimes(hops, ttl, kind)) for kind in ("success", "denial")), key=sum)
         local_s = sum(local)
         totals.append(remote_s + local_s)
         if remote_s + local_s > limit:
@@ -450,14 +453,14 @@ def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int) -> Iterator[int]:
+def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int, kind: str) -> Iterator[int]:
     """Yield the seconds that each server adds to a record's lifetime, from the authoritative one to the client."""
     for hop in hops:
         ttl = ttl if hop.ttl is None else hop.ttl
-        seconds = max_cache_seconds(hop.block, ttl, hop.query) if hop.block else 0
+        seconds = max_cache_seconds(hop.block, ttl, hop.query, kind) if hop.block else 0
         yield seconds
-        # A cached record is served with its remaining TTL, so the next cache adds only its minimum TTL.
-        ttl = 0 if seconds else ttl
+        # A cached record is usually served with its remaining TTL, so the next cache adds only its minimum TTL.
+        ttl = kept_ttl(hop.block, seconds) if hop.block and seconds else ttl
 
 
 def _only_cloud_dns(plan: Plan) -> bool:

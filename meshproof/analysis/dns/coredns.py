@@ -30,7 +30,7 @@ _ALWAYS, _NEVER = re.compile(""), re.compile("(?!)")
 
 MAX_UPSTREAMS = 15
 KUBERNETES_TTL_S = 5
-CACHE_MAX_TTL_S = 3600
+CACHE_MAX_TTL_S = {"success": 3600, "denial": 1800}
 CACHE_MIN_TTL_S = 5
 SERVE_STALE_S = 3600
 RELOAD_S = 45  # default interval plus jitter
@@ -285,18 +285,24 @@ def falls_through(directive: Directive, name: str) -> bool:
     )
 
 
-def max_cache_seconds(block: ServerBlock, ttl: int, name: str) -> int:
-    """Return the maximum seconds for which a server block serves a record with the given TTL from its cache."""
+def max_cache_seconds(block: ServerBlock, ttl: int, name: str, kind: str = "success") -> int:
+    """Return the maximum seconds for which a block's cache serves a "success" or a "denial" with the given TTL."""
     cache = block.first("cache")
-    if cache is None or not _is_cached(cache, name):
+    if cache is None or not _is_cached(cache, name, kind):
         return 0
-    success = cache.option("success")
-    numbers = [int(word) for word in success.arguments[1:] if word.isdigit()] if success else []
+    limits = cache.option(kind)
+    numbers = [int(word) for word in limits.arguments[1:] if word.isdigit()] if limits else []
     if not numbers:
         numbers = [int(word) for word in cache.arguments[:1] if word.isdigit()]
-    max_ttl = numbers[0] if numbers else CACHE_MAX_TTL_S
+    max_ttl = numbers[0] if numbers else CACHE_MAX_TTL_S[kind]
     min_ttl = numbers[1] if len(numbers) > 1 else CACHE_MIN_TTL_S
     return max(min(ttl, max_ttl), min(min_ttl, max_ttl)) + _stale_seconds(cache)
+
+
+def kept_ttl(block: ServerBlock, seconds: int) -> int:
+    """Return the TTL with which a response that is cached for `seconds` is last served: 0, except with `keepttl`."""
+    cache = block.first("cache")
+    return seconds - _stale_seconds(cache) if cache and cache.option("keepttl") else 0
 
 
 def _stale_seconds(cache: Directive) -> int:
@@ -319,11 +325,9 @@ def reload_interval(corefile: Corefile) -> float:
     return max((_seconds(line.arguments[:2]) for line in lines), default=0) or RELOAD_S
 
 
-def _is_cached(cache: Directive, name: str) -> bool:
+def _is_cached(cache: Directive, name: str, kind: str) -> bool:
     zones = [word for word in cache.arguments if not word.isdigit()]
-    disabled = [
-        line.arguments[1:] for line in cache.block if line.name == "disable" and line.arguments[:1] == ("success",)
-    ]
+    disabled = [line.arguments[1:] for line in cache.block if line.name == "disable" and line.arguments[:1] == (kind,)]
     is_disabled = any(not names or any(in_zone(name, normalize_dns_name(zone)) for zone in names) for names in disabled)
     return not is_disabled and (not zones or any(in_zone(name, normalize_dns_name(zone)) for zone in zones))
 
