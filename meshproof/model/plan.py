@@ -113,8 +113,8 @@ class Encryption(str, Enum):
 
     @property
     def overhead(self) -> int:
-        """Bytes added to a packet over IPv4. For IPsec, this is ESP in tunnel mode with AES-GCM (RFC 4106)."""
-        return {Encryption.NONE: 0, Encryption.WIREGUARD: 60, Encryption.IPSEC: 57}[self]
+        """Bytes added over IPv4, without padding. For IPsec, this is ESP in tunnel mode with AES-GCM (RFC 4106)."""
+        return {Encryption.NONE: 0, Encryption.WIREGUARD: 60, Encryption.IPSEC: 54}[self]
 
 
 class BgpTopology(str, Enum):

@@ -13,7 +13,7 @@ requirements:
     method:
       observation: >-
         Reads each probe pod's route or interface MTU towards other regions. With host-network probes, also measures the
-        path MTU (PMTU) between the nodes. WireGuard adds 60 bytes and IPsec 57: instead of the tunnel overhead with
+        path MTU (PMTU) between the nodes. WireGuard adds 60 bytes and IPsec 54-57: instead of the tunnel overhead with
         Calico, and on top of it with Cilium. `cni.overhead` overrides the total.
       met: >-
         The pod MTU plus the overhead is at most the lowest of `underlay.path_mtu`, the measured PMTU and the cloud's

@@ -34,7 +34,7 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Encapsulation, Encryption, Plan
 from meshproof.model.sampling import coverage_note
 from meshproof.model.verdict import Finding, Verdict, conclude
 
@@ -80,7 +80,24 @@ def pod_mtu_limit(plan: Plan, underlay: PathMtu | None) -> PodMtuLimit:
     if underlay is not None and underlay.largest is not None:
         limits.append((underlay.largest, f"between nodes: {_describe_pmtu(underlay)}"))
     pmtu, reason = min(limits, key=lambda limit: limit[0])
-    return PodMtuLimit(pmtu - plan.overhead, pmtu, reason)
+    return PodMtuLimit(pmtu - pmtu % _alignment(plan) - plan.overhead, pmtu, reason)
+
+
+def _alignment(plan: Plan) -> int:
+    """An ESP packet is padded to a multiple of 4 bytes (RFC 4303, 2.4). A declared overhead includes the padding."""
+    return 4 if plan.cni_settings.encryption is Encryption.IPSEC and not plan.cni_settings.overhead else 1
+
+
+def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: "_NodePaths") -> Iterator[str]:
+    """WireGuard pads its payload to a multiple of 16 bytes, but not beyond its device's MTU, which is not read."""
+    if plan.cni_settings.encryption is not Encryption.WIREGUARD:
+        return
+    header = Encryption.WIREGUARD.overhead
+    for path in paths:
+        payload = (path.effective_mtu or 0) + plan.overhead - header
+        room = pod_mtu_limit(plan, underlay.between(path.source, path.target)).underlay_mtu - header
+        if payload <= room < payload + -payload % 16:
+            yield f"WireGuard's padding causes full packets to be fragmented unless its device's MTU is at most {room}"
 
 
 @requirement("NET-MTU-001")
@@ -108,7 +125,11 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
         f"overhead {overhead}",
         violations=_merge_deviations(deviations, pod_paths),
         gaps=[*gaps, *underlay.unmeasured()],
-        warnings=[*underlay.remarks(), *_adaptation_remarks(plan, pod_paths)],
+        warnings=[
+            *underlay.remarks(),
+            *_adaptation_remarks(plan, pod_paths),
+            *dict.fromkeys(_padding_remarks(plan, pod_paths, underlay)),
+        ],
     )
 
 
@@ -133,6 +154,7 @@ def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
             oversized_mss[path.mss, path.tcp_packet_size, path.largest].add(_pair(path))
         node_path = underlay.between(path.source, path.target)
         outer = path.effective_mtu + plan.overhead
+        outer += -outer % _alignment(plan)
         problem = _pmtu_deviation(path, path.effective_mtu, node_path, plan.overhead)
         if problem is not None:
             deviations[_pair(path), problem].append(path)

@@ -82,7 +82,7 @@ def plan_with(cni, region=""):
         ("calico-bgp, encryption: wireguard", "as_number: 6451{}", {"overhead": 60, "wireguard_port": 51820}),
         ("cilium-clustermesh, encryption: wireguard", "cluster_id: {}", {"overhead": 110, "wireguard_port": 51871}),
         ("cilium-clustermesh, encryption: wireguard, overhead: 60", "cluster_id: {}", {"overhead": 60}),
-        ("cilium-clustermesh, encryption: ipsec, encapsulation: none", "cluster_id: {}", {"overhead": 57}),
+        ("cilium-clustermesh, encryption: ipsec, encapsulation: none", "cluster_id: {}", {"overhead": 54}),
     ],
 )
 def test_accepted_files(cni, region, expected):
@@ -239,7 +239,7 @@ def test_maps_of_early_cilium_versions():
     assert parse_ipcache("IP PREFIX/ADDRESS IDENTITY\n10.11.0.6/32  140001 0 10.2.1.4\n")[0].tunnel == node
 
 
-@pytest.mark.parametrize(("encryption", "limit"), [(Encryption.WIREGUARD, 1390), (Encryption.IPSEC, 1393)])
+@pytest.mark.parametrize(("encryption", "limit"), [(Encryption.WIREGUARD, 1390), (Encryption.IPSEC, 1396)])
 def test_encryption_overhead(encryption, limit):
     mesh = Setup("azure-cilium", encryption=encryption)
     for size, outcome in ((limit, "met"), (limit + 1, "violated")):

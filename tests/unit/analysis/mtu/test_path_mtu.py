@@ -19,7 +19,7 @@ from meshproof.model.facts import (
     ProbeEndpoint,
 )
 from meshproof.model.facts.mtu import DatabasePodMtu
-from meshproof.model.plan import Encapsulation, UnderlayPlan
+from meshproof.model.plan import Encapsulation, Encryption, UnderlayPlan
 from meshproof.model.verdict import Outcome
 from meshproof.suites.mtu.test_path_mtu import (
     test_bulk_transfers_do_not_stall,
@@ -400,3 +400,19 @@ STALLS = tuple(map(PayloadAttempt, ("stalled", "answered", "stalled", "answered"
 def test_database_pod_with_another_mtu_is_named(fields, observed):
     verdict = with_database_pod(**fields)
     assert (verdict.outcome, verdict.observed) == (Outcome.VIOLATED, f"us-east-1/cockroachdb-1: {observed}")
+
+
+@pytest.mark.parametrize(
+    ("encryption", "link", "pod", "outcome", "remarks"),
+    [
+        (Encryption.IPSEC, 1500, 1446, Outcome.MET, 0),
+        (Encryption.IPSEC, 1499, 1443, Outcome.VIOLATED, 0),
+        (Encryption.WIREGUARD, 1460, 1400, Outcome.MET, 1),
+        (Encryption.WIREGUARD, 1460, 1392, Outcome.MET, 0),
+    ],
+)
+def test_encryption_pads(encryption, link, pod, outcome, remarks):
+    plan = plan_for("aws", link)
+    plan = replace(plan, cni_settings=replace(plan.cni_settings, encryption=encryption))
+    verdict = test_pod_mtu_allows_for_overhead(plan, jumbo(pod_mtu=pod))
+    assert (verdict.outcome, sum("padding" in each for each in verdict.warnings)) == (outcome, remarks)
