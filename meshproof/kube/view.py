@@ -3,6 +3,8 @@
 A read never returns objects that the server last confirmed more than `MAX_AGE` ago. If a watch has failed or is silent,
 the next read lists the kind again, and raises the error if that fails too. The informer of the `kubernetes` package is
 not used: it cannot list plain JSON, and keeps serving its cache after an error.
+
+A watch confirms only the API server's own cache, which falls behind unnoticed if that server has lost its etcd.
 """
 
 import math
