@@ -27,8 +27,12 @@ class Certificate:
         server: the extended key usage includes serverAuth, or is absent.
         client: the extended key usage includes clientAuth, or is absent.
         signature_hash: such as "sha256"; "" for EdDSA, or if unknown.
-        key_type: "rsa", "dsa", "ed25519", "ed448" or the name of an ECDSA curve; "" if unknown.
+        key_type: "rsa", "rsa-pss", "dsa", "ed25519", "ed448" or the name of an ECDSA curve; "" if unknown.
         key_bits: the size of an RSA key.
+        compressed_point: its ECDSA key is encoded as a compressed point.
+        unusual_pss: its RSA-PSS signature has a salt that is not as long as the hash.
+        critical_constraints: the types of names in critical name constraints, such as "DNSName" or "DirectoryName".
+        any_usage: the extended key usage includes anyExtendedKeyUsage.
     """
 
     subject: str
@@ -47,6 +51,10 @@ class Certificate:
     signature_hash: str = ""
     key_type: str = ""
     key_bits: int = 0
+    compressed_point: bool = False
+    unusual_pss: bool = False
+    critical_constraints: tuple[str, ...] = ()
+    any_usage: bool = False
 
 
 @dataclass(frozen=True)

@@ -291,6 +291,7 @@ def _describe(certificate: x509.Certificate, known: Sequence[x509.Certificate]) 
     usages = _extension(certificate, x509.ExtendedKeyUsage)
     addresses = names.get_values_for_type(x509.IPAddress) if names else ()
     key = certificate.public_key()
+    is_pss_key = certificate.public_key_algorithm_oid == x509.PublicKeyAlgorithmOID.RSASSA_PSS
     return Certificate(
         subject=_common_name(certificate.subject),
         issuer=_common_name(certificate.issuer),
@@ -306,9 +307,36 @@ def _describe(certificate: x509.Certificate, known: Sequence[x509.Certificate]) 
         server=usages is None or ExtendedKeyUsageOID.SERVER_AUTH in usages,
         client=usages is None or ExtendedKeyUsageOID.CLIENT_AUTH in usages,
         signature_hash=_signature_hash(certificate),
-        key_type=_key_type(key),
+        key_type="rsa-pss" if is_pss_key else _key_type(key),
         key_bits=key.key_size if isinstance(key, rsa.RSAPublicKey) else 0,
+        compressed_point=_has_compressed_point(certificate),
+        unusual_pss=_has_unusual_pss(certificate),
+        critical_constraints=_critical_constraints(certificate),
+        any_usage=usages is not None and ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in usages,
     )
+
+
+def _has_compressed_point(certificate: x509.Certificate) -> bool:
+    if not isinstance(key := certificate.public_key(), ec.EllipticCurvePublicKey):
+        return False
+    point = key.public_bytes(serialization.Encoding.X962, serialization.PublicFormat.UncompressedPoint)
+    return point not in certificate.tbs_certificate_bytes
+
+
+def _has_unusual_pss(certificate: x509.Certificate) -> bool:
+    if certificate.signature_algorithm_oid != x509.SignatureAlgorithmOID.RSASSA_PSS or not _signature_hash(certificate):
+        return False
+    pss, digest = certificate.signature_algorithm_parameters, certificate.signature_hash_algorithm
+    # `cryptography` has no public attribute for the salt. Should this one go, the certificate counts as usual.
+    return digest is not None and getattr(pss, "_salt_length", digest.digest_size) != digest.digest_size
+
+
+def _critical_constraints(certificate: x509.Certificate) -> tuple[str, ...]:
+    for extension in certificate.extensions:
+        if extension.critical and isinstance(extension.value, x509.NameConstraints):
+            names = (*(extension.value.permitted_subtrees or ()), *(extension.value.excluded_subtrees or ()))
+            return tuple(sorted({type(name).__name__ for name in names}))
+    return ()
 
 
 def _signature_hash(certificate: x509.Certificate) -> str:
