@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import with_sqlstate
-from meshproof.analysis.survival.headroom import require_headroom
+from meshproof.analysis.service.headroom import require_headroom
 from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import log

@@ -60,8 +60,8 @@ def find_job(api: Cluster, namespace: str, name: str) -> KubeObject:
 
 def delete_job(api: Cluster, namespace: str, name: str) -> None:
     """Delete an outage's Job and all that it owns. A Job without its label is left alone. Raises ApiError."""
-    if job := find_job(api, namespace, name):
-        api.delete(f"{jobs_path(namespace)}/{name}", uid=job["metadata"]["uid"])
+    if find_job(api, namespace, name):
+        api.delete(f"{jobs_path(namespace)}/{name}")
 
 
 def outage_pods(api: Cluster, namespace: str, name: str) -> list[KubeObject]:

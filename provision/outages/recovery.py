@@ -120,7 +120,9 @@ class Recovery:
             yield
         except OutageError as error:
             if drop_command:
-                error.remedy = f"{error.remedy or 'fix that, and try again'}; to drop the record instead: {drop_command}"
+                error.remedy = (
+                    f"{error.remedy or 'fix that, and try again'}; to drop the record instead: {drop_command}"
+                )
             self.errors.append(error)
 
     def heal_journal(self, journal: Journal) -> None:

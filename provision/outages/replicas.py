@@ -174,8 +174,6 @@ def start_timer(fleet: Fleet, workload: RestoreReplicas, delay: timedelta) -> No
     Raises:
         OutageError: it did not start. The workload must not be scaled down then.
     """
-    if not workload.timer:
-        return
     arguments = (delay.total_seconds(), workload.replicas, workload.uid, workload.generation + 1)
     template = timer_template(fleet, workload.timer, workload.path, *arguments)
     remedy = "apply the output of `meshproof rbac FILE --disruption`, or set outages.timer: false"

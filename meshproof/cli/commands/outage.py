@@ -12,8 +12,8 @@ from textwrap import indent
 import click
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.headroom import require_headroom
 from meshproof.analysis.service.measure import coverage_remarks
-from meshproof.analysis.survival.headroom import require_headroom
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES, describe_impact, missing_acceptance, predict_impact
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.cli.coverage import disruptive_checks

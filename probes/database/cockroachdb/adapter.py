@@ -13,7 +13,7 @@ from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import THROTTLED, explain_refusal
-from meshproof.analysis.survival.headroom import unhealthy_ranges
+from meshproof.analysis.service.headroom import unhealthy_ranges
 from meshproof.analysis.survival.impact import primary_regions
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (

@@ -43,6 +43,8 @@ class Aws:
         match operation:
             case "stop_instances" | "start_instances":
                 self.state["Name"] = "stopped" if operation == "stop_instances" else "running"
+            case "create_tags":
+                self.acl["Tags"] = parameters["Tags"]
             case "create_network_acl_entry":
                 self.acl["Entries"].append(parameters)
             case "delete_network_acl_entry":
@@ -50,7 +52,10 @@ class Aws:
         described = {
             "Reservations": [{"Instances": self.nodes}],
             "InstanceTypes": [self.type],
-            "NetworkAcls": [self.acl],
+            "NetworkAcls": [
+                self.acl,
+                {"NetworkAclId": "of-others", "Associations": [{"SubnetId": "c"}], "Entries": []},
+            ],
         }
         return {"Account": self.account, "Arn": "arn", **described}
 
@@ -151,3 +156,30 @@ def test_refusals(cloud, mode, change, message):
     with pytest.raises(OutageError, match=message):
         verified(cloud, mode)
     assert cloud.changes == []
+
+
+@pytest.mark.parametrize("cloud", [Aws], indirect=True)
+def test_an_entry_that_has_taken_a_rule_number_stays(cloud):
+    steps = verified(cloud, ISOLATION)
+    steps.inject()
+    assert {entry["CidrBlock"] for entry in cloud.acl["Entries"]} == set(map(str, PLAN.region(OTHER).node_cidrs))
+    cloud.acl["Entries"][0] = foreign = cloud.acl["Entries"][0] | {"CidrBlock": "192.0.2.0/24"}
+    steps.rollbacks[0].apply()
+    assert cloud.acl["Entries"] == [foreign]
+
+
+@pytest.mark.parametrize("cloud", [Aws], indirect=True)
+@pytest.mark.parametrize("mode", [POWER, ISOLATION])
+def test_the_tags_give_the_rollback(cloud, mode):
+    steps = verified(cloud, mode)
+    steps.inject()
+    assert cloud.outages.recorded_rollbacks(mode, LOST)[0] == steps.rollbacks[0]
+
+
+@pytest.mark.parametrize("cloud", [Azure], indirect=True)
+@pytest.mark.parametrize(("state", "changes"), [("Connected", []), ("Disconnected", ["delete", "create"])])
+def test_only_a_broken_peering_is_recreated(cloud, state, changes):
+    (rollback,) = verified(cloud, ISOLATION).rollbacks
+    cloud.end["peeringState"] = state
+    rollback.apply()
+    assert [each for each in cloud.changes if "tags" not in each] == changes

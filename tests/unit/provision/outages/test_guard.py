@@ -12,11 +12,12 @@ from tenacity import wait_fixed
 
 from meshproof.cli.main import main
 from meshproof.fixtures.guard import guard_of
+from meshproof.kube.errors import ApiError
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import CloudAccount, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest, lease
 from meshproof.provision.outages.guard import OutageSteps
-from meshproof.provision.outages.recovery import Recovery, exclusive_disruption
+from meshproof.provision.outages.recovery import Recovery, exclusive_disruption, recorded_outages
 from meshproof.scenarios.preconditions import survival_requirements
 from meshproof.storage.run_folder import Run
 from meshproof.storage.safety import record_violation, stop_disruptions, stop_reason
@@ -52,7 +53,7 @@ def test_a_run_leaves_no_lease(servers):
 
 def test_nothing_is_injected_without_the_lease(servers):
     with pytest.raises(OutageError, match="does not hold the Lease"):
-        servers.outages("first").begin(REQUEST)
+        servers.outages("first").begin(REQUEST, pytest.fail)
     assert servers.replicas[EAST] == 3
 
 
@@ -254,3 +255,51 @@ def test_which_violations_bear_on_survival():
     requirements = survival_requirements(load_catalogue())
     assert {"NET-POD-002", "NET-DNS-006", "DB-FORM-007", "DB-FORM-017", "SEC-TLS-012"} <= requirements
     assert requirements.isdisjoint({"DB-FORM-014", "DB-FORM-020", "NET-ROUTE-002"})
+
+
+@pytest.mark.usefixtures("first_run")
+def test_refuses_if_the_lease_is_lost_while_the_database_is_examined(servers):
+    with pytest.raises(OutageError, match="does not hold"):
+        servers.outages("first").begin(REQUEST, lambda: servers.leases.pop(WEST))
+    assert servers[EAST].log == []
+
+
+def test_a_stopped_run_does_not_even_plan(servers, tmp_path):
+    run = Run("first", tmp_path, datetime.now(UTC))
+    stop_disruptions(run, "a canary fails")
+    with pytest.raises(OutageError, match="a canary fails"):
+        guard_of(run, servers.fleet("first"), ()).begin("", pytest.fail, ttl=REQUEST.ttl, precondition=pytest.fail)
+
+
+@pytest.mark.usefixtures("first_run")
+def test_no_fault_follows_one_that_failed_midway(servers, tmp_path):
+    run = Run("first", tmp_path, datetime.now(UTC))
+    servers[EAST].kill_result = None
+    with pytest.raises(OutageError):
+        servers.outages("first", guard=guard_of(run, servers.fleet("first"), ())).begin(REQUEST)
+    assert "failed midway" in stop_reason(run)
+
+
+@pytest.mark.usefixtures("first_run")
+def test_an_aborted_outage_stays_recorded_until_it_is_healed(servers):
+    outages, fleet = servers.outages("first"), servers.fleet("first")
+    outages.abort()
+    outages.begin(REQUEST)
+    outages.abort()
+    assert (servers.replicas[EAST], recorded_outages(fleet)) == (3, [EAST])
+    outages.heal()
+    assert recorded_outages(fleet) == []
+
+
+def test_a_lease_that_cannot_be_written_is_not_held(servers, monkeypatch):
+    monkeypatch.setattr(Client, "update", Mock(side_effect=ApiError(EAST, lease.PATH, 403, "forbidden")))
+    with pytest.raises(OutageError, match="permission"):
+        lease.DisruptionLease(servers.fleet("first").clusters, "first").held().__enter__()
+
+
+@pytest.mark.parametrize(
+    ("holder", "records", "in_use"), [("", "[]", False), ("run", "[]", True), ("", "[{}]", True), ("", "{", True)]
+)
+def test_a_lease_is_in_use_while_it_has_a_holder_or_records(servers, holder, records, in_use):
+    servers.leases[EAST] = {"metadata": {"annotations": {lease.ROLLBACKS: records}}, "spec": {"holderIdentity": holder}}
+    assert bool(lease.lease_in_use(Client(servers, servers.fleet("first").cluster(EAST)))) is in_use

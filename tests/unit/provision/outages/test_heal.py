@@ -86,11 +86,8 @@ def test_a_journal_is_stale_after_another_machine_has_healed(servers, east, heal
     servers.unreachable.clear()
     code, text = heal(machine="first", target=PLAN.name)
     assert (code, "to drop the record instead: rm " in text) == (4, True)
-    with (
-        pytest.raises(OutageError, match="not as the outage"),
-        recovery.exclusive_disruption(servers.fleet("first"), "b"),
-    ):
-        pytest.fail("the block must not run")
+    with pytest.raises(OutageError, match="not as the outage"):
+        recovery.exclusive_disruption(servers.fleet("first"), "b").__enter__()
     assert east.replicas() == 0
 
 
@@ -182,8 +179,8 @@ def test_starts_machines_only_if_they_still_have_their_tags(servers, heal, tagge
 @pytest.mark.usefixtures("tagged")
 def test_machines_that_do_not_start_stay_in_the_journal_and_refuse_a_run(servers):
     StoppedInstances.apply.side_effect = OutageError("no capacity")
-    with pytest.raises(OutageError, match="no capacity"), recovery.exclusive_disruption(servers.fleet("laptop"), "b"):
-        pytest.fail("the block must not run")
+    with pytest.raises(OutageError, match="no capacity"):
+        recovery.exclusive_disruption(servers.fleet("laptop"), "b").__enter__()
     assert journal_of(servers.fleet("laptop")).read()
 
 
@@ -200,3 +197,40 @@ def test_a_run_rolls_back_what_its_crashed_worker_has_left(servers, east):
         outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
         outages._guard._signal_handlers.close()
     assert (east.replicas(), servers.leases, journal_of(fleet).read()) == (3, {}, None)
+
+
+@pytest.mark.usefixtures("tagged")
+def test_a_run_starts_no_machine_at_its_end(servers):
+    """Tags that exist by then are those of a run that has taken the Lease over."""
+    with recovery.exclusive_disruption(servers.fleet("laptop"), "b"):
+        StoppedInstances.apply.reset_mock()
+    StoppedInstances.apply.assert_not_called()
+
+
+@pytest.mark.usefixtures("tagged")
+def test_keeps_a_cloud_outage_that_the_file_no_longer_allows(servers, heal):
+    servers.settings["cloud_account"] = CloudAccount("aws", "1", frozenset({OutageMode.ISOLATION}))
+    assert heal()[0] == 4
+    assert journal_of(servers.fleet("laptop")).read()
+
+
+def test_removes_the_journal_of_a_deleted_pod(servers, heal):
+    journal = journal_of(servers.fleet("laptop"))
+    journal.write(PLAN.name, "shutdown", ())
+    assert "shutdown, since" in heal("--dry-run")[1]
+    assert journal.read()
+    assert f"{PLAN.name}: healed" in heal()[1]
+    assert journal.read() is None
+
+
+def test_takes_no_lease_where_there_is_none(heal, monkeypatch):
+    """The verifier may only read it."""
+    monkeypatch.setattr(lease.DisruptionLease, "taken_over", lambda *_: pytest.fail("nothing may be written"))
+    assert heal()[0] == 0
+
+
+@pytest.mark.usefixtures("record")
+@pytest.mark.parametrize(("text", "reason"), [("{}", "not a list"), ('[{"kind": "peering-routes"}]', "unknown kind")])
+def test_says_why_a_record_is_invalid(servers, heal, text, reason):
+    servers.leases[EAST]["metadata"]["annotations"][lease.ROLLBACKS] = text
+    assert reason in heal()[1]

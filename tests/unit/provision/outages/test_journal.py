@@ -1,12 +1,14 @@
 """Outages are journaled before injection, and another process can heal them."""
 
 import os
+import stat
 import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import ClassVar
+from unittest.mock import Mock
 
 import pytest
 
@@ -266,3 +268,23 @@ def test_allow_disruption_enables_modes(fleet):
     allowed = allow_disruption(read_only, "prod")
     assert allowed.outage_modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN}
     assert GuardedOutages(local_guard(allowed), planners).modes
+
+
+def test_the_journal_and_its_removal_are_synced(outages, fleet, monkeypatch):
+    def fsync(descriptor):
+        status = os.fstat(descriptor)
+        synced.append("directory" if stat.S_ISDIR(status.st_mode) else status.st_size)
+
+    synced = []
+    monkeypatch.setattr(os, "fsync", fsync)
+    outages.begin(ORDER)
+    size = journal_of(fleet).path.stat().st_size
+    outages.heal()
+    assert synced == [size, "directory", "directory"]
+
+
+def test_a_full_disk_blocks_injection(outages, fault_file, monkeypatch):
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError("No space left on device")))
+    with pytest.raises(OutageError, match="cannot be written"):
+        outages.begin(ORDER)
+    assert not fault_file.exists()

@@ -2,6 +2,7 @@
 
 import subprocess
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -182,3 +183,28 @@ def test_a_reconciler_needs_consent(servers, east, outages, workload, metadata, 
 def test_refuses_what_heal_would_not_roll_back(east, outages):
     east.edit(replicas=4)
     outages.assert_refused("does not name this workload with 4 replicas")
+
+
+def test_a_graceful_shutdown_is_not_cut_short(east, outages):
+    east.restarted = PODS[0]
+    outages.begin(OutageMode.SHUTDOWN)
+    assert east.log == [f"deleted {PODS[0]}"]
+
+
+def test_refuses_a_region_without_pods(east, outages):
+    east.edit(replicas=0)
+    outages.assert_refused("no matching pod")
+
+
+def test_rolls_back_if_a_pod_does_not_terminate(east, outages, clock, monkeypatch):
+    def watch(*_, within, **__):
+        assert within.total_seconds() > 0
+        clock.now += within.total_seconds() + 1
+        return [("MODIFIED", east[PODS[0]])]
+
+    monkeypatch.setattr(Client, "watch", watch)
+    monkeypatch.setattr(pods, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    east.restarted = PODS[0]
+    with pytest.raises(OutageError, match="stuck terminating"):
+        outages.begin()
+    assert east.replicas() == 3

@@ -105,6 +105,8 @@ def test_accepts_a_host_path_on_the_one_node_that_the_pod_selects(pod, outages):
 def test_the_stand_in_names_its_directory(servers, pod, outages):
     servers.plan = replace(servers.plan, database=replace(servers.plan.database, engine=POSTGRESQL))
     outages.assert_refused(UNKNOWN)
+    pod["containers"][1] |= started(PATRONI_POSTGRESQL_DATA_DIR=f"{STORE}/$(POD_UID)")
+    outages.assert_refused(UNKNOWN)
     pod["containers"][1] |= started(PATRONI_POSTGRESQL_DATA_DIR=f"{STORE}/pgdata")
     assert "pgdata is on claim data-0" in outages.dry_run(OutageMode.SHUTDOWN)[0].text
 

@@ -8,7 +8,7 @@ import pytest
 from meshproof.kube.errors import ApiError
 from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.provision.incluster import scale_timer
-from meshproof.provision.outages import OutageError
+from meshproof.provision.outages import OutageError, jobs
 from meshproof.provision.outages.components import plan_scale_down
 from meshproof.provision.outages.journal import journal_of
 from tests.guards import applied
@@ -173,4 +173,11 @@ def test_nothing_is_scaled_after_the_timer_has_stopped(east, timed):
     east.remove(f"{steps.rollbacks[0].timer}-0")
     with pytest.raises(OutageError, match="no longer runs"):
         steps.inject()
+    assert east.log == []
+
+
+def test_nothing_is_scaled_if_the_dry_run_of_the_timer_fails(east, timed, monkeypatch):
+    failed = {"state": {"terminated": {"exitCode": 1, "message": "HTTP Error 403"}}}
+    monkeypatch.setattr(jobs, "outage_pods", lambda *_: [{"status": {"initContainerStatuses": [failed]}}])
+    assert_refused(timed, "HTTP Error 403")
     assert east.log == []

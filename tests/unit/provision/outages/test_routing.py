@@ -116,3 +116,8 @@ def test_refuses_agents_that_might_not_return_as_they_were(restart, change, mess
     with pytest.raises(OutageError, match=message):
         restart(api, route_reflectors=RouteReflectors(nodes=("node-2",)))
     assert api.deleted == []
+
+
+def test_restarts_no_agent_if_no_reflector_is_named(restart):
+    with pytest.raises(OutageError, match="no matching pod"):
+        restart(FakeApi(CALICO, "calico-system"), route_reflectors=RouteReflectors(nodes=("gone",)))
