@@ -27,6 +27,7 @@ def request(method: str, path: str, body: Any = None, *, server: str = "", crede
     headers = {
         "Authorization": "Bearer " + Path(credentials + "token").read_text(encoding="ascii").strip(),
         "Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json",
+        "User-Agent": "meshproof",  # it becomes the field manager, and an unknown one refuses the next outage
     }
     data = None if body is None else json.dumps(body).encode()
     context = ssl.create_default_context(cafile=credentials + "ca.crt")

@@ -1,11 +1,14 @@
 """Scaling a Deployment to zero is journaled first and always reverted, by the run or by its timer."""
 
 import signal
+import ssl
+from io import BytesIO
 from urllib.error import HTTPError
 
 import pytest
 
 from meshproof.kube.errors import ApiError
+from meshproof.kube.transport import USER_AGENT
 from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.provision.incluster import scale_timer
 from meshproof.provision.outages import OutageError, jobs
@@ -181,3 +184,12 @@ def test_nothing_is_scaled_if_the_dry_run_of_the_timer_fails(east, timed, monkey
     monkeypatch.setattr(jobs, "outage_pods", lambda *_: [{"status": {"initContainerStatuses": [failed]}}])
     assert_refused(timed, "HTTP Error 403")
     assert east.log == []
+
+
+def test_the_timer_is_not_taken_for_a_reconciler(tmp_path, monkeypatch):
+    sent = []
+    (tmp_path / "token").write_text("token")
+    monkeypatch.setattr(ssl.SSLContext, "load_verify_locations", lambda *_: None)
+    monkeypatch.setattr("urllib.request.urlopen", lambda message, **_: sent.append(message) or BytesIO())
+    scale_timer.request("PUT", "/scale", {}, server="https://127.0.0.1", credentials=f"{tmp_path}/")
+    assert sent[0].get_header("User-agent") == USER_AGENT
