@@ -389,6 +389,11 @@ class Fleet:
         absent = {Capability.BGP} if self.plan.bgp is BgpTopology.NONE else set()
         return (given - absent) | {capability for capability, holds in implied.items() if holds}
 
+    @property
+    def has_idle_database_pods(self) -> bool:
+        """Whether this is a lab started without --database, whose database pods run nothing and have no data."""
+        return self.provider == "lab" and Capability.DATABASE_WORKLOAD not in self.enabled_capabilities
+
     def cluster(self, region: str) -> ClusterHandle:
         """Return the handle of a region's cluster. Raises KeyError if the region is unknown."""
         for handle in self.clusters:

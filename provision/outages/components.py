@@ -91,4 +91,6 @@ def plan_database_pod_deletion(fleet: Fleet, region: str) -> OutageSteps:
         delete_targets(target, grace=1)
         return ()
 
+    if fleet.has_idle_database_pods:
+        return OutageSteps((), inject, verify_targets=partial(require_stateless_recreation, target.handle, target.pods))
     return OutageSteps((), inject, verify_targets=partial(require_recreation, [target]))
