@@ -39,14 +39,15 @@ def require_recreation(
     stores, successors = [], []
     for pod in pods:
         name = pod["metadata"]["name"]
-        stores += require_durable_stores(cluster, database, pod)
         with reading(f"the recreation of pod {name}"):
+            node = _by_name(nodes)[pod["spec"]["nodeName"]]
+            stores += require_durable_stores(cluster, database, pod, node)
             kind, controller = _require_controller(pod)
             if kind == STATEFUL_SET:
                 _require_same_replica(pod, _by_name(stateful_sets)[controller], scale_down=scale_down)
-            node = _require_schedulable(pod, _by_name(nodes)[pod["spec"]["nodeName"]])
+            node_name = _require_schedulable(pod, node)
             image = _require_same_image(database_container(pod["spec"], database))
-        text = f"{cluster.region}/{name}: by {kind} {controller}, with {image}; its node {node} is schedulable"
+        text = f"{cluster.region}/{name}: by {kind} {controller}, with {image}; its node {node_name} is schedulable"
         successors.append(Established("Recreated", text))
     return stores + successors
 

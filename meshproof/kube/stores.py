@@ -17,6 +17,7 @@ PATRONI_DATA = "PATRONI_POSTGRESQL_DATA_DIR"
 DATA_LOSS = "database pods might lose their data"
 
 _HOSTNAME = "kubernetes.io/hostname"
+_KARPENTER_POOL, _DO_NOT_DISRUPT = "karpenter.sh/nodepool", "karpenter.sh/do-not-disrupt"
 _NODE_DIRECTORIES = frozenset({"local", "hostPath"})
 _MANAGED_VOLUMES = frozenset(
     {"csi", "awsElasticBlockStore", "azureDisk", "gcePersistentDisk", "cinder", "vsphereVolume", "portworxVolume"}
@@ -25,8 +26,10 @@ _MANAGED_VOLUMES = frozenset(
 """The sources of PersistentVolumes that follow a pod to any node on which the scheduler may place it."""
 
 
-def require_durable_stores(cluster: Cluster, database: DatabasePlan, pod: KubeObject) -> list[Established]:
-    """Return where each store of a pod is.
+def require_durable_stores(
+    cluster: Cluster, database: DatabasePlan, pod: KubeObject, node: KubeObject
+) -> list[Established]:
+    """Return where each store of a pod is, given its Node.
 
     Raises:
         PreconditionError: a store cannot be located, or is not known to be there for the pod's successor.
@@ -37,10 +40,10 @@ def require_durable_stores(cluster: Cluster, database: DatabasePlan, pod: KubeOb
         stores = list(_locate_stores(pod, database))
         # A successor does not start without any one of its claims, also that of its logs.
         claimed = (volume for volume in pod["spec"].get("volumes", ()) if "persistentVolumeClaim" in volume)
-        places = {volume["name"]: _require_claim(cluster, pod, volume) for volume in claimed}
+        places = {volume["name"]: _require_claim(cluster, pod, node, volume) for volume in claimed}
         established = []
         for path, volume in stores:
-            place = places.get(volume.get("name")) or _require_pinned_host_path(pod, path, volume)
+            place = places.get(volume.get("name")) or _require_pinned_host_path(pod, node, path, volume)
             established.append(Established("Store", f"{cluster.region}/{name}: {path} is on {place}"))
     return established
 
@@ -88,17 +91,18 @@ def _not_located(pod: KubeObject, reason: str, remedy: str) -> PreconditionError
     return PreconditionError(DATA_LOSS, observed=observed, remedy=remedy)
 
 
-def _require_pinned_host_path(pod: KubeObject, path: str, volume: KubeObject) -> str:
-    node = pod["spec"].get("nodeSelector", {}).get(_HOSTNAME)
-    if node and "hostPath" in volume:
-        return f"{volume['hostPath']['path']} of node {node}, which the pod selects"
+def _require_pinned_host_path(pod: KubeObject, node: KubeObject, path: str, volume: KubeObject) -> str:
+    selected = pod["spec"].get("nodeSelector", {}).get(_HOSTNAME)
+    if selected and "hostPath" in volume:
+        _require_lasting_node(node)
+        return f"{volume['hostPath']['path']} of node {selected}, which the pod selects"
     source = next((f"the {key} volume {volume['name']}" for key in volume if key != "name"), "no volume")
     place = "in memory" if path == IN_MEMORY else f"at {path}, on {source}"
     observed = f"pod {pod['metadata']['name']} has a store {place}"
     raise PreconditionError(DATA_LOSS, observed=observed, remedy="put every store on a PersistentVolumeClaim")
 
 
-def _require_claim(cluster: Cluster, pod: KubeObject, volume: KubeObject) -> str:
+def _require_claim(cluster: Cluster, pod: KubeObject, node: KubeObject, volume: KubeObject) -> str:
     name = volume["persistentVolumeClaim"]["claimName"]
     claims = cluster.items(f"/api/v1/namespaces/{pod['metadata']['namespace']}/persistentvolumeclaims")
     claim = {each["metadata"]["name"]: each for each in claims}[name]
@@ -107,14 +111,27 @@ def _require_claim(cluster: Cluster, pod: KubeObject, volume: KubeObject) -> str
     persistent = cluster.get(f"/api/v1/persistentvolumes/{volume_name}")
     _require_bound(f"PersistentVolume {volume_name}", persistent)
     spec = persistent["spec"]
-    durable = _MANAGED_VOLUMES | _NODE_DIRECTORIES if _is_on_one_node(spec) else _MANAGED_VOLUMES
+    durable = _MANAGED_VOLUMES | _NODE_DIRECTORIES if _is_on_one_node(spec, node) else _MANAGED_VOLUMES
     if not (sources := durable & spec.keys()):
         raise PreconditionError(
             DATA_LOSS,
             observed=f"PersistentVolume {volume_name} is not known to have the same data on every node that it allows",
             remedy=f"use a CSI volume, or one with a nodeAffinity for one {_HOSTNAME}",
         )
+    if _is_on_one_node(spec, node):
+        _require_lasting_node(node)
     return f"claim {name}, bound to the {min(sources)} volume {volume_name}"
+
+
+def _require_lasting_node(node: KubeObject) -> None:
+    """Karpenter deletes a node, with its disks, within seconds of its last pod ("Disruption" in its manual)."""
+    metadata = node["metadata"]
+    if _KARPENTER_POOL in metadata["labels"] and metadata.get("annotations", {}).get(_DO_NOT_DISRUPT) != "true":
+        raise PreconditionError(
+            DATA_LOSS,
+            observed=f"a volume is local to node {metadata['name']}, which Karpenter may delete once the pod is gone",
+            remedy=f"kubectl annotate node {metadata['name']} {_DO_NOT_DISRUPT}=true",
+        )
 
 
 def _require_bound(subject: str, item: KubeObject) -> None:
@@ -128,11 +145,15 @@ def _require_bound(subject: str, item: KubeObject) -> None:
         raise PreconditionError(DATA_LOSS, observed=f"{subject} is {phase}, not Bound")
 
 
-def _is_on_one_node(volume_spec: KubeObject) -> bool:
+def _is_on_one_node(volume_spec: KubeObject, node: KubeObject) -> bool:
+    """The CSI drivers of local disks have topology keys of their own, whose value is the node's name."""
     terms = volume_spec.get("nodeAffinity", {}).get("required", {}).get("nodeSelectorTerms", ())
     if len(terms) != 1:
         return False
+    name = node["metadata"]["name"]
     return any(
-        each["key"] in (_HOSTNAME, "metadata.name") and each["operator"] == "In" and len(each["values"]) == 1
+        each["operator"] == "In"
+        and len(each["values"]) == 1
+        and (each["key"] in (_HOSTNAME, "metadata.name") or ("csi" in volume_spec and name in each["values"]))
         for each in (*terms[0].get("matchExpressions", ()), *terms[0].get("matchFields", ()))
     )

@@ -21,10 +21,14 @@ JOIN, STORE = "--join", "--store"
 SHORT_FLAGS = {"-j": JOIN, "-s": STORE}
 CLUSTER_NAME, PRINCIPAL_MAP = "--cluster-name", "--cert-principal-map"
 DNS_SRV = "--experimental-dns-srv"
-SWITCHES = (DNS_SRV, "--insecure", "--logtostderr", "--accept-sql-without-tls", "--disable-cluster-name-verification")
+SWITCHES = (
+    *(DNS_SRV, "--insecure", "--logtostderr", "--accept-sql-without-tls", "--disable-cluster-name-verification"),
+    *("--unencrypted-localhost-http", "--accept-proxy-protocol-headers", "--redactable-logs", "--no-color"),
+    *("--external-io-disable-http", "--external-io-disable-implicit-credentials", "--external-io-disabled"),
+)
 """Common flags that do not take the next word as their value."""
 
-WAL_FAILOVER = "--wal-failover"
+WAL_FAILOVER, WAL_FAILOVER_VARIABLE = "--wal-failover", "COCKROACH_WAL_FAILOVER"
 WORKING_DIRECTORY, DEFAULT_STORE = "/cockroach", "cockroach-data"
 IN_MEMORY = "type=mem"
 
@@ -239,9 +243,11 @@ def store_paths(command: Sequence[str], variables: Mapping[str, str], *, working
         raise ValueError("the container's command does not show `cockroach start`")
     if (programs := _programs(command)) not in ([PROGRAM], [start.verb]):
         raise ValueError(f"the container runs {', '.join(programs)}, and not just {PROGRAM}")
-    if start.values(""):
+    if not all(re.fullmatch(r"--[\w-]*", name) for name, _ in start.flags):
         raise ValueError("an argument of `cockroach start` belongs to no flag, and may add one")
-    logs = [value for value in start.values(WAL_FAILOVER) if value.split(",")[0] not in ("among-stores", "disabled")]
+    default = f"${WAL_FAILOVER_VARIABLE}" if WAL_FAILOVER_VARIABLE in assigned else variables.get(WAL_FAILOVER_VARIABLE)
+    failovers = start.values(WAL_FAILOVER) or [default or "disabled"]
+    logs = [value for value in failovers if value.split(",")[0] not in ("among-stores", "disabled")]
     stores = start.values(STORE) or [DEFAULT_STORE]
     return [_store_path(store, working_directory or WORKING_DIRECTORY) for store in stores + logs]
 

@@ -49,6 +49,10 @@ def script(text, **variables):
         (started("start", "--wal-failover=path=/scratch/wal"), "on the emptyDir"),
         (started("start", "--store=$(STORE)", STORE="/scratch"), "on the emptyDir"),
         (started("start", "$(FLAG)", FLAG="--store=/scratch"), "on the emptyDir"),
+        (started("start", COCKROACH_WAL_FAILOVER="path=/scratch/wal"), "on the emptyDir"),
+        (script("export COCKROACH_WAL_FAILOVER=path=/scratch; cockroach start"), UNKNOWN),
+        (script("cockroach start --unencrypted-localhost-http $FLAGS"), UNKNOWN),
+        (script("cockroach start --insecure$FLAGS"), UNKNOWN),
         (started("start", "--store=$(STORE)"), UNKNOWN),
         (started("start", f"--store={STORE}/$(POD_UID)"), UNKNOWN),
         (started("start", "-s/scratch"), UNKNOWN),
@@ -102,6 +106,20 @@ def test_accepts_a_host_path_on_the_one_node_that_the_pod_selects(pod, outages):
     assert "/mnt of node node-0" in outages.dry_run()[1].text
 
 
+@pytest.mark.parametrize("storage", ["local", "local csi", "hostPath"])
+def test_refuses_a_local_disk_that_karpenter_would_delete_with_the_empty_node(east, pod, outages, storage):
+    node = east["node-0"]["metadata"]
+    node["labels"]["karpenter.sh/nodepool"] = "default"
+    if storage == "local csi":
+        on_node = {"matchExpressions": [{"key": "topology.topolvm.io/node", "operator": "In", "values": ["node-0"]}]}
+        east["volume-0"]["spec"] = {"csi": {}, "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}}}
+    if storage == "hostPath":
+        pod["nodeSelector"], pod["volumes"][0] = {HOSTNAME: "node-0"}, {"name": "data", "hostPath": {"path": "/mnt"}}
+    outages.assert_refused("Karpenter may delete")
+    node["annotations"] = {"karpenter.sh/do-not-disrupt": "true"}
+    outages.dry_run()
+
+
 def test_the_stand_in_names_its_directory(servers, pod, outages):
     servers.plan = replace(servers.plan, database=replace(servers.plan.database, engine=POSTGRESQL))
     outages.assert_refused(UNKNOWN)
@@ -149,6 +167,7 @@ def test_accepts_a_dedicated_node_and_a_csi_volume(east, pod, outages):
     east["node-0"]["spec"]["taints"] = pod["tolerations"] = [{"key": "database", "effect": "NoSchedule"}]
     pod["affinity"] = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": node_selector("node-0")}}
     east["volume-0"]["spec"] = {"csi": {"driver": "ebs.csi.aws.com"}}
+    east["node-0"]["metadata"]["labels"]["karpenter.sh/nodepool"] = "default"
     assert "the csi volume" in outages.dry_run()[1].text
 
 
@@ -193,3 +212,12 @@ def test_other_disruptions_verify_their_pods_too(servers, east, plan):
     with pytest.raises(OutageError, match="no controller"), applied(fleet, "", lambda: plan(fleet, east[PODS[0]])):
         pass
     assert east.log == []
+
+
+def test_only_the_idle_pods_of_a_lab_need_no_store(servers, pod):
+    pod["containers"][1] |= started("/pause")
+    attached = servers.fleet("runner")
+    plan_database_pod_deletion(replace(attached, provider="lab", capabilities=frozenset()), EAST).verify_targets()
+    for fleet in (replace(attached, provider="lab"), replace(attached, capabilities=frozenset())):
+        with pytest.raises(OutageError, match=UNKNOWN):
+            plan_database_pod_deletion(fleet, EAST).verify_targets()
